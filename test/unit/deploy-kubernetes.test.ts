@@ -1,5 +1,6 @@
 /**
- * The manifests: by the schemas of Kubernetes, and by what an upgrade and least rights need.
+ * Validates the manifests and the Helm chart against the Kubernetes schemas, and checks rolling
+ * updates and least privilege.
  *
  * @tools kubectl kubernetes
  * @suite full
@@ -35,7 +36,10 @@ interface Manifest {
   readonly [key: string]: unknown;
 }
 
-/** Each checks its content against the schema of its kind, and throws. */
+/**
+ * Model constructors by resource kind. A model's `validate` method throws if the manifest violates
+ * the schema.
+ */
 const KINDS: Readonly<Record<string, (manifest: object) => { validate(): void }>> = {
   ServiceAccount: (manifest) => new ServiceAccount(manifest),
   Secret: (manifest) => new Secret(manifest),
@@ -76,7 +80,7 @@ function daemonSetSpec(manifests: readonly Manifest[]): Spec {
   return found?.['spec'] as Spec;
 }
 
-test('manifests are valid by the schemas of Kubernetes', () => {
+test('the manifests validate against the Kubernetes schemas', () => {
   for (const manifest of [...base, ...second, ...load('uninstall.yaml')]) validate(manifest);
   assert.deepEqual(
     base.map(({ kind }) => kind),
@@ -86,24 +90,25 @@ test('manifests are valid by the schemas of Kubernetes', () => {
       ...['DaemonSet', 'ValidatingAdmissionPolicy', 'ValidatingAdmissionPolicyBinding'],
     ],
   );
-  // The schemas do find mistakes.
+  // Check that validation really detects an invalid manifest.
   const spec = daemonSetSpec(base);
   const wrong = { ...base.find(({ kind }) => kind === 'DaemonSet'), kind: 'DaemonSet' };
   assert.throws(() => validate({ ...wrong, spec: { ...spec, minReadySeconds: 'five' } }));
 });
 
-test('a rolling update starts the new pod beside the old one', () => {
+test('a rolling update starts the new pod before stopping the old one', () => {
   const { updateStrategy, template } = daemonSetSpec(base);
   assert.deepEqual(updateStrategy?.rollingUpdate, { maxSurge: 1, maxUnavailable: 0 });
-  // On the host's network each declared port is a host port, which only one pod can have.
+  // With host networking, every declared port is a host port, which only one pod can use at a time.
   for (const { ports, env, livenessProbe, readinessProbe } of template.spec?.containers ?? []) {
     assert.equal(ports, undefined);
     assert.equal(livenessProbe, undefined, 'slow is not dead');
-    // Either pod may answer at the addresses of the host; the file is the pod's own.
+    // Either pod could answer an HTTP probe on the host's address, so readiness is read from a
+    // per-pod file.
     assert.ok(readinessProbe?.exec?.command?.at(-1)?.includes('/run/ready/'));
     assert.ok(env?.some(({ name }) => name === 'HOSTNAME'));
   }
-  // The old router waits for the new one, and then ends by itself before the kubelet kills it.
+  // The old router must have time to wait for its successor and exit before the kubelet kills it.
   const graceMs = (template.spec?.terminationGracePeriodSeconds ?? 30) * 1000;
   assert.ok(SUCCESSOR_LIMIT_MS + 5_000 <= graceMs, `${graceMs} ms`);
   const [weave, ...others] = template.spec?.containers ?? [];
@@ -120,7 +125,7 @@ test('a rolling update starts the new pod beside the old one', () => {
   }
 });
 
-test('the service account has the rights of the calls that are made, and no others', () => {
+test('the service account has only the RBAC permissions that the router uses', () => {
   const role = base.find(({ kind }) => kind === 'ClusterRole');
   const verbs = ['get', 'list', 'watch'];
   assert.deepEqual(role?.['rules'], [
@@ -135,7 +140,8 @@ test('the service account has the rights of the calls that are made, and no othe
     { ...configmaps, resourceNames: ['weave-net'], verbs: ['get', 'update'] },
   ]);
   assert.deepEqual(password?.['rules'], [
-    // Whoever may create secrets here can have the token of any account.
+    // The create verb is omitted, because creating Secrets here would expose the token of any
+    // service account.
     {
       apiGroups: [''],
       resources: ['secrets'],
@@ -145,7 +151,7 @@ test('the service account has the rights of the calls that are made, and no othe
   ]);
 });
 
-test('a second network has no part in nodes and in files of the host', () => {
+test('a secondary network cannot modify nodes and mounts only /proc and the machine ID from the host', () => {
   const role = second.find(({ kind }) => kind === 'ClusterRole');
   const verbs = ['get', 'list', 'watch'];
   assert.deepEqual(role?.['rules'], [
@@ -169,7 +175,7 @@ test('a second network has no part in nodes and in files of the host', () => {
   );
 });
 
-test('the image of all manifests carries the version of this package', () => {
+test('the image tag in every manifest matches the package version', () => {
   const { version } = JSON.parse(readFileSync(join(projectRoot, 'package.json'), 'utf8'));
   for (const path of ['base/weave-net.yaml', 'beside/weave-beside.yaml', 'uninstall.yaml']) {
     const text = readFileSync(join(folder, path), 'utf8');
@@ -179,7 +185,7 @@ test('the image of all manifests carries the version of this package', () => {
   }
 });
 
-test('kustomize builds the base', (t) => {
+test('kustomize builds the base manifests', (t) => {
   const kubectl = findProgram('kubectl');
   if (kubectl === null) return t.skip('needs the program kubectl');
   const built = parse(runSync([kubectl, 'kustomize', join(folder, 'base')]));
@@ -188,9 +194,9 @@ test('kustomize builds the base', (t) => {
   assert.deepEqual(daemonSetSpec(built), daemonSetSpec(base));
 });
 
-test('kustomize builds the example of the manual', (t) => {
+test('kustomize builds the example from the Kubernetes guide', (t) => {
   const kubectl = findProgram('kubectl');
-  // Debian 12 has 1.20, from before patches with a target.
+  // Debian 12 ships kubectl 1.20, which does not support patches with a target.
   if (kubectl === null || /v1\.20\./.test(runSync([kubectl, 'version', '--client']))) {
     return t.skip('needs kubectl 1.21 or later');
   }
@@ -209,7 +215,10 @@ const labels = { name: 'weave-net' };
 
 const chart = (path: string): string => readFileSync(join(folder, 'chart', path), 'utf8');
 
-/** A test of the Helm chart. @param body gets a function that renders it with values. */
+/**
+ * Defines a Helm chart test. `body` receives a function that renders the chart with the given
+ * values.
+ */
 function chartTest(name: string, body: (render: Render) => void): void {
   test(name, (t) => {
     const helm = findProgram('helm');
@@ -225,14 +234,17 @@ function chartTest(name: string, body: (render: Render) => void): void {
   });
 }
 
-/** @throws Error if the schema of the values refuses them. */
+/**
+ * Renders the Helm chart.
+ * @throws {Error} If the values violate the chart's schema.
+ */
 type Render = (values: object, version?: string, namespace?: string) => Manifest[];
 
-/** Helm has an order of its own. */
+/** Sorts manifests for comparison, because Helm reorders them. */
 const sorted = (manifests: readonly Manifest[]): Manifest[] =>
   manifests.toSorted((a, b) => (JSON.stringify(a) < JSON.stringify(b) ? -1 : 1));
 
-chartTest('the chart with its default values is the base', (render) => {
+chartTest('the Helm chart with default values renders the base manifests', (render) => {
   assert.deepEqual(sorted(render({})), sorted(base));
   assert.deepEqual(sorted(render({ secondNetwork: true })), sorted(second));
   const { version } = JSON.parse(readFileSync(join(projectRoot, 'package.json'), 'utf8'));
@@ -240,97 +252,114 @@ chartTest('the chart with its default values is the base', (render) => {
   assert.deepEqual([chartVersion, appVersion], [version, version]);
 });
 
-chartTest('in another namespace, too, the first node may store the password', (render) => {
-  const manifests = render({}, '1.36.0', 'network');
-  const placeOf = (kind: string, name: string): unknown =>
-    manifests.find(
-      (one) => one.kind === kind && (one['metadata'] as { name: string }).name === name,
-    )?.['metadata'];
-  const [secret, role] = [placeOf('Secret', 'weave-password'), placeOf('Role', 'weave-password')];
-  assert.deepEqual(secret, { name: 'weave-password', namespace: 'network', labels });
-  assert.deepEqual(role, secret);
-  // The record of peers has one place for all versions.
-  assert.deepEqual(placeOf('Role', 'weave-net'), {
-    name: 'weave-net',
-    namespace: 'kube-system',
-    labels,
-  });
-});
+chartTest(
+  'the Helm chart creates the password Secret and its Role in the release namespace',
+  (render) => {
+    const manifests = render({}, '1.36.0', 'network');
+    const placeOf = (kind: string, name: string): unknown =>
+      manifests.find(
+        (one) => one.kind === kind && (one['metadata'] as { name: string }).name === name,
+      )?.['metadata'];
+    const [secret, role] = [placeOf('Secret', 'weave-password'), placeOf('Role', 'weave-password')];
+    assert.deepEqual(secret, { name: 'weave-password', namespace: 'network', labels });
+    assert.deepEqual(role, secret);
+    // The peer list ConfigMap stays in kube-system, where every version looks for it.
+    assert.deepEqual(placeOf('Role', 'weave-net'), {
+      name: 'weave-net',
+      namespace: 'kube-system',
+      labels,
+    });
+  },
+);
 
-chartTest('the chart leaves out what the version of Kubernetes does not know', (render) => {
-  // Helm would refuse the whole chart.
-  const policies = (version: string): number =>
-    render({}, version).filter(({ kind }) => kind.startsWith('ValidatingAdmission')).length;
-  assert.equal(policies('v1.29.3-gke.100'), 0);
-  assert.equal(policies('v1.30.1+k3s1'), 2);
-});
+chartTest(
+  'the Helm chart omits admission policies on Kubernetes versions that lack them',
+  (render) => {
+    // Helm rejects the whole chart if it contains an unknown resource kind.
+    const policies = (version: string): number =>
+      render({}, version).filter(({ kind }) => kind.startsWith('ValidatingAdmission')).length;
+    assert.equal(policies('v1.29.3-gke.100'), 0);
+    assert.equal(policies('v1.30.1+k3s1'), 2);
+  },
+);
 
-chartTest('values of the chart reach the container as text', (render) => {
-  const env = { IPALLOC_RANGE: '10.40.0.0/16', EXTRA_ARGS: '--log-format "json": {}' };
-  const manifests = render({ env, image: { repository: 'r.test/w', tag: '1' } });
-  for (const manifest of manifests) validate(manifest);
-  const [container] = daemonSetSpec(manifests).template.spec?.containers ?? [];
-  assert.equal(container?.image, 'r.test/w:1');
-  const given = Object.fromEntries((container?.env ?? []).map(({ name, value }) => [name, value]));
-  assert.equal(given['IPALLOC_RANGE'], env.IPALLOC_RANGE);
-  assert.equal(given['EXTRA_ARGS'], env.EXTRA_ARGS);
-  const passwordSecret = { name: 'of-this-cluster', key: 'p', create: false };
-  const own = render({ passwordSecret });
-  assert.ok(
-    own.every(({ kind }) => kind !== 'Secret'),
-    'Helm would refuse to take it over',
-  );
-  const [other] = daemonSetSpec(own).template.spec?.containers ?? [];
-  const password = other?.env?.find(({ name }) => name === 'WEAVE_PASSWORD');
-  const reference = { name: 'of-this-cluster', key: 'p', optional: false };
-  assert.deepEqual(password?.valueFrom?.secretKeyRef, reference);
-  const without = daemonSetSpec(render({ policies: false })).template.spec;
-  const expected = without?.containers[0]?.env?.find(({ name }) => name === 'EXPECT_NPC');
-  assert.equal(expected?.value, '0');
-  const cni = { binDir: '/var/lib/rancher/k3s/data/current/bin', confDir: '/etc/k3s/net.d' };
-  const volumes = daemonSetSpec(render({ cni })).template.spec?.volumes ?? [];
-  const pathOf = (volume: string) => volumes.find(({ name }) => name === volume)?.hostPath?.path;
-  assert.deepEqual([pathOf('cni-bin'), pathOf('cni-conf')], [cni.binDir, cni.confDir]);
-});
+chartTest(
+  'Helm values for the environment, image, password and CNI paths are applied to the pod',
+  (render) => {
+    const env = { IPALLOC_RANGE: '10.40.0.0/16', EXTRA_ARGS: '--log-format "json": {}' };
+    const manifests = render({ env, image: { repository: 'r.test/w', tag: '1' } });
+    for (const manifest of manifests) validate(manifest);
+    const [container] = daemonSetSpec(manifests).template.spec?.containers ?? [];
+    assert.equal(container?.image, 'r.test/w:1');
+    const given = Object.fromEntries(
+      (container?.env ?? []).map(({ name, value }) => [name, value]),
+    );
+    assert.equal(given['IPALLOC_RANGE'], env.IPALLOC_RANGE);
+    assert.equal(given['EXTRA_ARGS'], env.EXTRA_ARGS);
+    const passwordSecret = { name: 'of-this-cluster', key: 'p', create: false };
+    const own = render({ passwordSecret });
+    assert.ok(
+      own.every(({ kind }) => kind !== 'Secret'),
+      'Helm would refuse to take it over',
+    );
+    const [other] = daemonSetSpec(own).template.spec?.containers ?? [];
+    const password = other?.env?.find(({ name }) => name === 'WEAVE_PASSWORD');
+    const reference = { name: 'of-this-cluster', key: 'p', optional: false };
+    assert.deepEqual(password?.valueFrom?.secretKeyRef, reference);
+    const without = daemonSetSpec(render({ policies: false })).template.spec;
+    const expected = without?.containers[0]?.env?.find(({ name }) => name === 'EXPECT_NPC');
+    assert.equal(expected?.value, '0');
+    const cni = { binDir: '/var/lib/rancher/k3s/data/current/bin', confDir: '/etc/k3s/net.d' };
+    const volumes = daemonSetSpec(render({ cni })).template.spec?.volumes ?? [];
+    const pathOf = (volume: string) => volumes.find(({ name }) => name === volume)?.hostPath?.path;
+    assert.deepEqual([pathOf('cni-bin'), pathOf('cni-conf')], [cni.binDir, cni.confDir]);
+  },
+);
 
-chartTest('the pods of the chart run where and as people want', (render) => {
-  const wanted = {
-    imagePullSecrets: [{ name: 'registry' }],
-    tolerations: [{ key: 'gpu' }],
-    nodeSelector: { 'kubernetes.io/os': 'linux', pool: 'web' },
-    affinity: { nodeAffinity: { requiredDuringSchedulingIgnoredDuringExecution: null } },
-  };
-  const resources = { requests: { cpu: '1', memory: '1Gi' }, limits: { memory: '2Gi' } };
-  const podAnnotations = { 'example.com/team': 'net' };
-  const manifests = render({
-    ...wanted,
-    resources,
-    podAnnotations,
-    image: { pullPolicy: 'Always' },
-  });
-  const { metadata, spec } = daemonSetSpec(manifests).template;
-  const { imagePullSecrets, tolerations, nodeSelector } = spec ?? {};
-  const { affinity: _, ...others } = wanted;
-  assert.deepEqual({ imagePullSecrets, tolerations, nodeSelector }, others);
-  assert.deepEqual(spec?.affinity, { nodeAffinity: {} });
-  assert.deepEqual(metadata?.annotations, podAnnotations);
-  assert.deepEqual(spec?.containers[0]?.resources, resources);
-  assert.equal(spec?.containers[0]?.imagePullPolicy, 'Always');
-});
+chartTest(
+  'Helm values for scheduling, resources and annotations are applied to the pod',
+  (render) => {
+    const wanted = {
+      imagePullSecrets: [{ name: 'registry' }],
+      tolerations: [{ key: 'gpu' }],
+      nodeSelector: { 'kubernetes.io/os': 'linux', pool: 'web' },
+      affinity: { nodeAffinity: { requiredDuringSchedulingIgnoredDuringExecution: null } },
+    };
+    const resources = { requests: { cpu: '1', memory: '1Gi' }, limits: { memory: '2Gi' } };
+    const podAnnotations = { 'example.com/team': 'net' };
+    const manifests = render({
+      ...wanted,
+      resources,
+      podAnnotations,
+      image: { pullPolicy: 'Always' },
+    });
+    const { metadata, spec } = daemonSetSpec(manifests).template;
+    const { imagePullSecrets, tolerations, nodeSelector } = spec ?? {};
+    const { affinity: _, ...others } = wanted;
+    assert.deepEqual({ imagePullSecrets, tolerations, nodeSelector }, others);
+    assert.deepEqual(spec?.affinity, { nodeAffinity: {} });
+    assert.deepEqual(metadata?.annotations, podAnnotations);
+    assert.deepEqual(spec?.containers[0]?.resources, resources);
+    assert.equal(spec?.containers[0]?.imagePullPolicy, 'Always');
+  },
+);
 
-chartTest('the schema of the values takes what is meant and refuses what is mistyped', (render) => {
-  render({ env: { IPALLOC_RANGE: '10.40.0.0/16', CONN_LIMIT: '100' } });
-  const refused = {
-    "properties 'IPALLOC_RANG' not allowed": { env: { IPALLOC_RANG: '10.40.0.0/16' } },
-    "at '/env/CONN_LIMIT'": { env: { CONN_LIMIT: 'many' } },
-    // It belongs into the secret.
-    "properties 'WEAVE_PASSWORD' not allowed": { env: { WEAVE_PASSWORD: 'secret' } },
-    "at '/policies'": { policies: 'no' },
-    "properties 'imag' not allowed": { imag: {} },
-    "at '/image/pullPolicy'": { image: { pullPolicy: 'always' } },
-    "at '/imagePullSecrets/0'": { imagePullSecrets: ['registry'] },
-  };
-  for (const [reason, values] of Object.entries(refused)) {
-    assert.throws(() => render(values), new RegExp(reason));
-  }
-});
+chartTest(
+  'the Helm values schema accepts valid values and rejects misspelled keys and wrong types',
+  (render) => {
+    render({ env: { IPALLOC_RANGE: '10.40.0.0/16', CONN_LIMIT: '100' } });
+    const refused = {
+      "properties 'IPALLOC_RANG' not allowed": { env: { IPALLOC_RANG: '10.40.0.0/16' } },
+      "at '/env/CONN_LIMIT'": { env: { CONN_LIMIT: 'many' } },
+      // The password must be stored in the Secret.
+      "properties 'WEAVE_PASSWORD' not allowed": { env: { WEAVE_PASSWORD: 'secret' } },
+      "at '/policies'": { policies: 'no' },
+      "properties 'imag' not allowed": { imag: {} },
+      "at '/image/pullPolicy'": { image: { pullPolicy: 'always' } },
+      "at '/imagePullSecrets/0'": { imagePullSecrets: ['registry'] },
+    };
+    for (const [reason, values] of Object.entries(refused)) {
+      assert.throws(() => render(values), new RegExp(reason));
+    }
+  },
+);

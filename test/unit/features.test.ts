@@ -1,6 +1,6 @@
 /**
- * The list of what users of the original have, and how far each of it is here (test/features.json).
- * Beside the reference it must be complete; alone it must at least be sound.
+ * Checks test/features.json, which records the implementation status of each Weave Net 2 feature,
+ * against the reference feature list and the README.
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
@@ -12,7 +12,9 @@ interface Row {
   readonly id: string;
   readonly feature: string;
   readonly state: string;
-  /** The test that shows it, or how far it goes. */
+  /**
+   * Path of the test that covers the feature, or of a file that shows how much of it is supported.
+   */
   readonly where: string;
   readonly note?: string;
 }
@@ -31,7 +33,7 @@ const { features } = readJson<{ features: { id: string; area: string; feature: s
 const areas = new Map<string, string[]>();
 for (const { id, area } of features) areas.set(area, [...(areas.get(area) ?? []), id]);
 
-test('every feature of the reference has exactly one row, with its text', () => {
+test('features.json has exactly one row for each Weave Net 2 feature', () => {
   assert.equal(new Set(rows.map(({ id }) => id)).size, rows.length);
   assert.deepEqual(
     rows.map(({ id, feature }) => [id, feature]),
@@ -39,7 +41,7 @@ test('every feature of the reference has exactly one row, with its text', () => 
   );
 });
 
-test('what is done names a test that exists, everything else a reason', () => {
+test('each completed feature cites an existing test, and every other feature gives a reason', () => {
   for (const { id, state, where, note = '' } of rows) {
     assert.ok(STATES.includes(state), `${id}: ${state}`);
     if (state === 'done') assert.match(where, /^test\/.+\.test\.ts$/, id);
@@ -48,7 +50,7 @@ test('what is done names a test that exists, everything else a reason', () => {
   }
 });
 
-test('the table of the README counts these rows', () => {
+test('the feature counts in test/README.md match features.json', () => {
   const readme = readFileSync(join(projectRoot, 'test/README.md'), 'utf8');
   const expected = (title: string, some: readonly Row[]): string => {
     const counts = STATES.map((state) => some.filter((row) => row.state === state).length);

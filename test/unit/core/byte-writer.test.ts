@@ -1,10 +1,10 @@
-/** The writer grows in the middle of every kind of field. */
+/** Tests that ByteWriter can grow its buffer in the middle of any field type. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ByteReader, ByteWriter } from '../../../core/bytes.js';
 
 for (const initialBytes of [1, 2, 3, 5, 7, 256]) {
-  test(`fields survive growth from ${initialBytes} bytes`, () => {
+  test(`ByteWriter keeps all fields intact when its buffer grows from ${initialBytes} bytes`, () => {
     const writer = new ByteWriter(initialBytes);
     writer
       .u8(1)

@@ -1,11 +1,11 @@
-/** Our hosts in /etc/hosts: what others have written stays as it is. */
+/** Tests that adding peers to /etc/hosts preserves the lines written by other programs. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { hostLine, meshHosts, withMeshHosts } from '../../../core/etc-hosts-of-host.js';
 
 const LINES = [hostLine('10.32.0.1', 'p1.weave.local.'), hostLine('10.40.0.1', 'p2.weave.local.')];
 
-test('hosts come and go, and every other line stays', () => {
+test('adding and removing peers in /etc/hosts preserves all other lines', () => {
   for (const before of ['127.0.0.1\tlocalhost\n', '127.0.0.1 localhost', '']) {
     const after = withMeshHosts(before, LINES);
     assert.match(after, /^10\.40\.0\.1\tp2\.weave\.local p2 /m);
@@ -18,19 +18,19 @@ test('hosts come and go, and every other line stays', () => {
   }
 });
 
-test('lines are found wherever others have put them, without comments and more than once', () => {
+test('peer entries in /etc/hosts are recognised when reordered, reformatted or duplicated', () => {
   const lines = withMeshHosts('127.0.0.1\tlocalhost\n192.0.2.7 printer\n', LINES).split('\n');
   const changed = [...lines.reverse(), ...LINES].map((line) => line.replace('\t', '  ')).join('\n');
   assert.equal(withMeshHosts(changed, []).trim(), '192.0.2.7 printer\n127.0.0.1  localhost');
   assert.equal(meshHosts(withMeshHosts(changed, LINES)).length, LINES.length);
 });
 
-test('a short name of a host leads where it did before', () => {
+test('a peer entry in /etc/hosts does not shadow an existing short hostname', () => {
   const before = '127.0.1.1 other\n192.0.2.2 p2.example.com p2 # p1\n';
   const after = withMeshHosts(before, LINES);
   assert.match(after, /^10\.40\.0\.1\tp2\.weave\.local kept/m);
   assert.match(after, /^10\.32\.0\.1\tp1\.weave\.local p1 kept/m);
   assert.equal(withMeshHosts(after, LINES), after);
-  // `hostname -f` would say p1.weave.local.
+  // The local host gets no short alias, because `hostname -f` would then print p1.weave.local.
   assert.match(withMeshHosts(before, LINES, 'P1.example.com'), /p1\.weave\.local kept/m);
 });

@@ -12,7 +12,7 @@ function boardWithLog() {
   return { lines, board: newHealth({ ...silentLogger, warn: note, info: note }) };
 }
 
-test('a complaint is logged when it appears and when it ends, however often it is repeated', () => {
+test('a repeated warning is logged only when it is first raised and when it is cleared', () => {
   const { lines, board } = boardWithLog();
   board.set('disk', null);
   board.set('disk', 'the disk is full');
@@ -28,14 +28,14 @@ test('a complaint is logged when it appears and when it ends, however often it i
   ]);
 });
 
-test('who complains of something new each time cannot fill the log', () => {
+test('a warning whose text keeps changing cannot flood the log', () => {
   const { lines, board } = boardWithLog();
   for (let i = 0; i < 1000; i++) board.set('names', `the name ${i} is wrong`);
   assert.equal(lines.length, 10);
   assert.deepEqual(board.all, ['the name 999 is wrong']);
 });
 
-test('a check that fails twice is on the board until it succeeds; none overtakes itself', async (t) => {
+test('a periodic check never overlaps itself, and raises a warning after two failures until it succeeds', async (t) => {
   t.mock.timers.enable({ apis: ['setInterval'] });
   const { board } = boardWithLog();
   const scheduler = new Scheduler(board);

@@ -1,4 +1,4 @@
-/** Validation of addresses, and names of interfaces. */
+/** Tests validation of host addresses and generation of interface names. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -10,7 +10,7 @@ import {
   workloadPortName,
 } from '../../../host/linux/interface-names.js';
 
-test('usable addresses are returned unchanged', () => {
+test('parseHostCidr returns a usable host address unchanged', () => {
   for (const text of [
     '10.2.1.5/24',
     '10.2.1.0/31',
@@ -22,7 +22,7 @@ test('usable addresses are returned unchanged', () => {
   }
 });
 
-test('any text gives an address or a RequestError', () => {
+test('parseHostCidr either returns an address or throws a RequestError for any input', () => {
   const octet = fc.nat(300);
   const almost = fc
     .tuple(octet, octet, octet, octet, fc.nat(40))
@@ -40,12 +40,12 @@ test('any text gives an address or a RequestError', () => {
   );
 });
 
-test('networks are listed once, in order', () => {
+test('the subnets of a list of addresses are deduplicated and keep their order', () => {
   const cidrs = ['10.3.1.1/24', '10.2.1.1/24', '10.3.1.9/24', '10.3.1.9/16'].map(parseCidr);
   assert.deepEqual(networkTexts(cidrs), ['10.3.1.0/24', '10.2.1.0/24', '10.3.0.0/16']);
 });
 
-test('every namespace has a unique and valid port name', () => {
+test('every network namespace gets a unique and valid bridge port name', () => {
   const inode = fc.integer({ min: 1, max: 0xffff_ffff });
   fc.assert(
     fc.property(inode, inode, (a, b) => {
@@ -55,6 +55,6 @@ test('every namespace has a unique and valid port name', () => {
       assert.equal(name === workloadPortName(b), a === b);
     }),
   );
-  // Numbers of more than 36 bits would not fit as digits.
+  // An inode number wider than 36 bits would not fit in the name as decimal digits.
   assert.ok(isInterfaceName(workloadPortName(2 ** 52)));
 });

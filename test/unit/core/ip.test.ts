@@ -1,4 +1,4 @@
-/** Addresses of both families as users and routers write them. */
+/** Tests parsing and formatting of IPv4 and IPv6 addresses, endpoints and CIDRs. */
 import assert from 'node:assert/strict';
 import { isIPv4, isIPv6 } from 'node:net';
 import { test } from 'node:test';
@@ -20,7 +20,7 @@ import {
   toIp,
 } from '../../../core/ip.js';
 
-test('an address has one text', () => {
+test('parseIp normalises an address to its canonical form', () => {
   const cases: readonly (readonly [string, string])[] = [
     ['192.0.2.1', '192.0.2.1'],
     ['2001:DB8:0:0:0:0:0:7', '2001:db8::7'],
@@ -36,7 +36,7 @@ test('an address has one text', () => {
   for (const [text, canonical] of cases) assert.equal(parseIp(text), canonical, text);
 });
 
-test('what is an address is decided as Node decides it', () => {
+test('IP address validation agrees with isIPv4 and isIPv6 in Node', () => {
   const part = fc.constantFrom('0', 'ffff', '12345', 'g', '', ':', '::', '1.2.3.4', '1.2.3', '256');
   const text = fc.array(part, { minLength: 1, maxLength: 10 });
   fc.assert(
@@ -53,7 +53,7 @@ test('what is an address is decided as Node decides it', () => {
   assert.throws(() => parseIp('10.0.0.256'), { code: 'ip-invalid' });
 });
 
-test('bytes, texts and endpoints give the same address again', () => {
+test('IP addresses survive round trips through bytes, strings and endpoints', () => {
   const any = fc.oneof(fc.ipV4(), fc.ipV6()).map(parseIp);
   fc.assert(
     fc.property(any, fc.integer({ min: 1, max: 65535 }), (ip, port) => {
@@ -69,7 +69,7 @@ test('bytes, texts and endpoints give the same address again', () => {
   }
 });
 
-test('networks of both families', () => {
+test('CIDR parsing, containment and overlap checks work for IPv4 and IPv6', () => {
   const contains = (network: string, ip: string) => cidrContains(parseCidr(network), parseIp(ip));
   assert.ok(contains('10.32.0.0/12', '10.47.255.255'));
   assert.ok(!contains('10.32.0.0/12', '10.48.0.0'));

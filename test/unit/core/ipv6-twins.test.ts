@@ -1,4 +1,4 @@
-/** IPv6 addresses that follow from IPv4 addresses, and the way back. */
+/** Tests deriving IPv6 addresses from IPv4 addresses, and the reverse mapping. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -10,7 +10,7 @@ const off = new Ipv6Twins(null);
 const cidrs = (...texts: string[]): Cidr[] => texts.map(parseCidr);
 const texts = (some: readonly Cidr[]): string[] => some.map(formatCidr);
 
-test('an IPv4 address stands behind the prefix, and its network stays one', () => {
+test('a derived IPv6 address appends the IPv4 address to the prefix and keeps the subnet size', () => {
   const twinOf = (text: string) => formatCidr(twins.of(parseCidr(text)) as Cidr);
   assert.equal(twinOf('10.32.0.5/12'), 'fd00:1:2::a20:5/108');
   assert.equal(twinOf('10.2.1.5/24'), 'fd00:1:2::a02:105/120');
@@ -25,7 +25,7 @@ test('an IPv4 address stands behind the prefix, and its network stays one', () =
   );
 });
 
-test('an interface gets the IPv6 address with the IPv4 address, or alone', () => {
+test('an IPv4 address implies its derived IPv6 address, but not the reverse', () => {
   const both = ['10.32.0.5/12', 'fd00:1:2::a20:5/108'];
   assert.deepEqual(texts(twins.complete(cidrs('10.32.0.5/12'))), both);
   assert.deepEqual(texts(twins.complete(cidrs(...both))), both);
@@ -33,7 +33,7 @@ test('an interface gets the IPv6 address with the IPv4 address, or alone', () =>
   assert.deepEqual(texts(off.complete(cidrs('10.32.0.5/12'))), ['10.32.0.5/12']);
 });
 
-test('the allocator knows one address of a pair, and none of others', () => {
+test('a dual-stack address pair counts as one allocation, and IPv6 addresses outside the prefix are ignored', () => {
   const present = cidrs(
     ...['10.32.0.5/12', 'fd00:1:2::a20:5/108', 'fd00:1:2::a20:6/108'],
     ...['2001:db8::a20:7/64', 'fd00:1:2:3::a20:8/108'],
@@ -47,9 +47,9 @@ test('the allocator knows one address of a pair, and none of others', () => {
   assert.throws(() => off.expectIpv4Of(parseCidr('fd00:1:2::a20:6/108')), refused);
 });
 
-test('all hosts with one range have the same private prefix', () => {
+test('the default IPv6 prefix is derived deterministically from the IPAM range', () => {
   const range = defaultIpv6Range(parseCidr('10.32.0.0/12'));
-  // What running networks have: it must not change with an update.
+  // Existing networks use this prefix, so it must never change between versions.
   assert.equal(formatCidr(range), 'fd3b:9fa1:36ff::/96');
   assert.deepEqual(defaultIpv6Range(parseCidr('10.40.1.2/12')), range);
   assert.notDeepEqual(defaultIpv6Range(parseCidr('10.32.0.0/13')), range);

@@ -1,4 +1,4 @@
-/** Log lines in both forms. */
+/** Tests the text and JSON log formats. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { createLogger, type LogOptions } from '../../../core/io/log-lines.js';
@@ -14,7 +14,7 @@ function logger(options: Partial<LogOptions>) {
   return { log, lines };
 }
 
-test('text lines have the form of the original', () => {
+test('text log lines use the Weave Net 2 format', () => {
   const { log, lines } = logger({});
   log.info('connected', { peer: '82:00:00:00:00:01', count: 3, why: 'a b', none: undefined });
   log.warn('w');
@@ -28,7 +28,7 @@ test('text lines have the form of the original', () => {
   ]);
 });
 
-test('levels below the configured one are omitted', () => {
+test('messages below the configured log level are omitted', () => {
   const { log, lines } = logger({ level: 'warning' });
   log.debug('d');
   log.info('i');
@@ -36,14 +36,14 @@ test('levels below the configured one are omitted', () => {
   assert.equal(lines.length, 1);
 });
 
-test('text from a peer cannot forge a line', () => {
+test('a string supplied by a peer cannot inject a log line', () => {
   const { log, lines } = logger({});
   log.info('x', { nickname: 'a\nERRO: b', other: 'c\u2028d\x1b[0m=' });
   assert.equal(lines.join('').split('\n').length, 2);
   assert.ok(!lines.join('').includes('\x1b') && !lines.join('').includes('\u2028'));
 });
 
-test('JSON lines cannot control a terminal either', () => {
+test('JSON log lines escape terminal control characters', () => {
   const { log, lines } = logger({ format: 'json' });
   const nickname = 'a\nb\u009b31m\u202e\x7f';
   log.info('x', { nickname });
@@ -52,7 +52,7 @@ test('JSON lines cannot control a terminal either', () => {
   assert.equal(JSON.parse(line).nickname, nickname);
 });
 
-test('secrets are replaced in both forms', () => {
+test('secrets are redacted in both text and JSON logs', () => {
   for (const format of ['text', 'json'] as const) {
     const { log, lines } = logger({ format });
     log.info('x', { password: 'hidden', token: 'hidden', sessionKey: 'hidden' });
@@ -61,7 +61,7 @@ test('secrets are replaced in both forms', () => {
   }
 });
 
-test('JSON lines hold one object each', () => {
+test('each JSON log line contains one object with level, time, message and fields', () => {
   const { log, lines } = logger({ format: 'json' });
   log.warn('text', { peer: 'p', uid: 18446744073709551615n });
   assert.deepEqual(JSON.parse(lines[0] as string), {

@@ -1,4 +1,4 @@
-/** Where programs find their version. */
+/** Tests how a binary looks up its own version. */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -7,8 +7,8 @@ import { describe, it } from 'node:test';
 import { pathToFileURL } from 'node:url';
 import { packageVersion } from '../../../core/io/package-file.js';
 
-describe('the version of a program', () => {
-  it('comes from the nearest package.json above, compiled or packed', (t) => {
+describe('packageVersion', () => {
+  it('reads the version from the nearest package.json in a parent directory', (t) => {
     const root = mkdtempSync(join(tmpdir(), 'weave-version-'));
     t.after(() => rmSync(root, { recursive: true }));
     mkdirSync(join(root, 'lib/k8s/npc'), { recursive: true });
@@ -19,7 +19,7 @@ describe('the version of a program', () => {
     assert.equal(packageVersion(program), '4.5.6');
   });
 
-  it('fails with the path if there is no package.json', () => {
+  it('throws an error that includes the path if no package.json is found', () => {
     assert.throws(() => packageVersion('file:///nowhere/main.js'), /nowhere\/main\.js/);
   });
 });

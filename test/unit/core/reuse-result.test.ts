@@ -1,9 +1,9 @@
-/** Work that many ask for is done once in a while. */
+/** Tests caching the result of an asynchronous function for a limited time. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { reused } from '../../../core/reuse-result.js';
 
-test('one result serves all who ask, until it is too old', async () => {
+test('a cached result is shared by all callers until it expires', async () => {
   let nowMs = 0;
   const ends: ((isGood: boolean) => void)[] = [];
   const work = (): Promise<number> =>

@@ -1,11 +1,11 @@
-/** Work for the same key runs one after another. */
+/** Tests SerialQueue, which runs tasks with the same key sequentially. */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { SerialQueue } from '../../../core/serial-queue.js';
 
-describe('a serial queue', () => {
-  it('runs work for one key in order, and work for other keys at the same time', async () => {
+describe('SerialQueue', () => {
+  it('runs tasks with the same key in order and tasks with different keys concurrently', async () => {
     const queue = new SerialQueue();
     const order: string[] = [];
     const work = (name: string, ms: number) => async (): Promise<string> => {
@@ -24,7 +24,7 @@ describe('a serial queue', () => {
     assert.ok(order.indexOf('other ends') < order.indexOf('first ends'));
   });
 
-  it('continues after a failure, which only the caller of the failed work sees', async () => {
+  it('runs the next task after a failure and reports the error only to the failed caller', async () => {
     const queue = new SerialQueue();
     const failed = queue.run('a', () => Promise.reject(new Error('no')));
     const next = queue.run('a', () => Promise.resolve('yes'));

@@ -1,4 +1,4 @@
-/** Repeated work by one timer. */
+/** Tests periodic tasks that share a single timer. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { Repetition } from '../../../core/io/shared-ticks.js';
@@ -7,7 +7,7 @@ function useFakeTimers({ mock }: TestContext): void {
   mock.timers.enable({ apis: ['setInterval'] });
 }
 
-test('work is repeated at its interval until it is stopped, also by itself', (t) => {
+test('a periodic task runs at its interval until it is stopped, even from its own callback', (t) => {
   useFakeTimers(t);
   const runs = { often: 0, seldom: 0, twice: 0 };
   const often = new Repetition(500, () => runs.often++);
@@ -26,7 +26,7 @@ test('work is repeated at its interval until it is stopped, also by itself', (t)
   assert.deepEqual(runs, { often: 16, seldom: 5, twice: 2 });
 });
 
-test('a new repetition begins after all have stopped', (t) => {
+test('a new periodic task runs after all earlier tasks have been stopped', (t) => {
   useFakeTimers(t);
   let runs = 0;
   new Repetition(500, () => {}).stop();

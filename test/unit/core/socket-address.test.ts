@@ -1,4 +1,4 @@
-/** Endpoints as numbers: they stand for the same addresses as the texts. */
+/** Tests that the numeric form of a socket address agrees with its string form. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -9,7 +9,7 @@ const bytes = fc
   .constantFrom(4, 16)
   .chain((length) => fc.uint8Array({ minLength: length, maxLength: length }));
 
-test('the text of any address comes back, and decides about equality', () => {
+test('a SocketAddress round-trips any IP address and compares by address and port', () => {
   fc.assert(
     fc.property(bytes, bytes, fc.integer({ min: 0, max: 65535 }), (one, other, port) => {
       const [a, b] = [ipFromBytes(one), ipFromBytes(other)];
@@ -24,7 +24,7 @@ test('the text of any address comes back, and decides about equality', () => {
   );
 });
 
-test('families differ though the numbers are the same', () => {
+test('an IPv4 and an IPv6 socket address with the same leading bytes are not equal', () => {
   const [ipv4, ipv6] = ['1.2.3.4', '102:304::'].map((ip) =>
     SocketAddress.of({ ip: parseIp(ip), port: 1 }),
   ) as [SocketAddress, SocketAddress];

@@ -1,4 +1,4 @@
-/** Addresses of other routers as users write them. */
+/** Tests parsing of the peer addresses that users enter. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -7,7 +7,7 @@ import { toMachineIp } from '../../../core/host-cidr.js';
 import { formatEndpoint, parseIp } from '../../../core/ip.js';
 import { parseTargetAddress, targetKey } from '../../../core/target-address.js';
 
-test('targets: host, host:port, service names, IPv6 with and without brackets', () => {
+test('peer addresses may be a host, host:port, host:service, or IPv6 with or without brackets', () => {
   const cases: readonly (readonly [string, string, string | null])[] = [
     ['host1', 'host1', null],
     ['host1.example.com:6783', 'host1.example.com', '6783'],
@@ -25,7 +25,7 @@ test('targets: host, host:port, service names, IPv6 with and without brackets', 
   }
 });
 
-test('an IPv6 target is the same however it is written', () => {
+test('different spellings of an IPv6 peer address map to the same key', () => {
   for (const text of ['2001:DB8::1', '[2001:db8::1]', '2001:db8:0:0::1', '[2001:db8::1]:0']) {
     assert.equal(targetKey(text), '2001:db8::1');
   }
@@ -33,7 +33,7 @@ test('an IPv6 target is the same however it is written', () => {
   assert.equal(targetKey('no target'), 'no target');
 });
 
-test('errors for invalid targets name the expected form', () => {
+test('the error for an invalid peer address shows the expected format', () => {
   for (const text of [
     '',
     ':6783',
@@ -54,7 +54,7 @@ test('errors for invalid targets name the expected form', () => {
   }
 });
 
-test('IPv6 addresses that mean something else than they say are refused with a remedy', () => {
+test('ambiguous and link-local IPv6 peer addresses are rejected with an explanation', () => {
   assert.throws(
     () => parseTargetAddress('2001:db8::1:6783'),
     /: write \[2001:db8::1\]:6783, or \[2001:db8::1:6783\] for that address$/,
@@ -65,7 +65,7 @@ test('IPv6 addresses that mean something else than they say are refused with a r
   }
 });
 
-test('endpoints of routers are targets', () => {
+test('any formatted endpoint parses as a peer address', () => {
   const isHost = (text: string): boolean => toMachineIp(text) !== null && !/^(0|::)/.test(text);
   const ip = fc.oneof(fc.ipV4(), fc.ipV6()).filter(isHost).map(parseIp);
   fc.assert(

@@ -1,16 +1,16 @@
-/** Texts of others: cut without keeping the rest alive, and shown without effect on terminals. */
+/** Tests truncation and escaping of untrusted strings. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { clip, printable } from '../../../core/text.js';
 
-test('a cut text is the beginning of the original', () => {
+test('clip returns a prefix of its input', () => {
   assert.equal(clip('abc', 3), 'abc');
   assert.equal(clip('abcdef', 3), 'abc');
   assert.equal(clip('äöü€😀', 4), 'äöü€');
   assert.equal(clip('', 0), '');
 });
 
-test('a cut text does not keep the original in memory', () => {
+test('a clipped string does not keep the original string in memory', () => {
   const kept: string[] = [];
   const before = process.memoryUsage().heapUsed;
   for (let i = 0; i < 64; i++) {
@@ -21,7 +21,7 @@ test('a cut text does not keep the original in memory', () => {
   assert.ok(grown < 128 * 1024 * 1024, `${grown} bytes more in use after cutting 256 MiB`);
 });
 
-test('control characters, line separators and direction marks are escaped', () => {
+test('control characters, line separators and bidirectional marks are escaped', () => {
   assert.equal(printable('host-1 äß€😀'), 'host-1 äß€😀');
   assert.equal(printable('\x1b[2Ja\nb'), '\\u001b[2Ja\\u000ab');
   assert.equal(printable('\x7f\x9b\u2028\u202e'), '\\u007f\\u009b\\u2028\\u202e');

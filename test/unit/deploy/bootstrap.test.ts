@@ -1,4 +1,4 @@
-/** What `npm start` and `npm test` do before there is anything compiled. */
+/** Tests the bootstrap script that `npm start` and `npm test` run before anything is compiled. */
 import assert from 'node:assert/strict';
 import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -17,7 +17,7 @@ function temporaryFolder(t: TestContext): string {
   return folder;
 }
 
-test('help about npm start and npm test installs and builds nothing', async (t) => {
+test('npm start and npm test print --help without installing or building anything', async (t) => {
   const folder = temporaryFolder(t);
   cpSync(deploy, join(folder, 'deploy'), { recursive: true });
   for (const verb of ['start', 'test']) {
@@ -29,7 +29,7 @@ test('help about npm start and npm test installs and builds nothing', async (t) 
   assert.ok(!existsSync(join(folder, 'node_modules')) && !existsSync(join(folder, 'dist')));
 });
 
-test('on a processor for which there is no version, npm start says so', async (t) => {
+test('npm start reports an unsupported CPU architecture', async (t) => {
   const folder = temporaryFolder(t);
   cpSync(deploy, join(folder, 'deploy'), { recursive: true });
   cpSync(join(projectRoot, 'package.json'), join(folder, 'package.json'));
@@ -40,7 +40,7 @@ test('on a processor for which there is no version, npm start says so', async (t
   assert.match(stderr, /^This Node binary is for arm, .* only x64 and arm64\. .*64-bit/);
 });
 
-test('where Node is too old, npm start goes on with one of its own', async (t) => {
+test('npm start downloads a newer Node if the installed one is too old', async (t) => {
   const folder = temporaryFolder(t);
   cpSync(deploy, join(folder, 'deploy'), { recursive: true });
   cpSync(join(projectRoot, 'package.json'), join(folder, 'package.json'));
@@ -61,7 +61,7 @@ test('where Node is too old, npm start goes on with one of its own', async (t) =
   assert.equal(fetched.stdout, `${join(folder, 'deploy/bootstrap.mjs')} start --demo\n`);
 });
 
-test('a package registry that cannot be reached ends in a sentence', async (t) => {
+test('an unreachable npm registry produces a clear error message', async (t) => {
   if (!requireTool(t, 'npm')) return;
   const folder = temporaryFolder(t);
   const dependencies = { 'weave-needs-this': '1.0.0' };
@@ -79,7 +79,7 @@ test('a package registry that cannot be reached ends in a sentence', async (t) =
     const { installPackages } = await import(${JSON.stringify(module)});
     console.log(await installPackages(${JSON.stringify(folder)}, 0, 1000));
     process.exit();`;
-  // Nobody listens there.
+  // Nothing listens on this port.
   const env = {
     npm_config_registry: 'http://127.0.0.1:9',
     npm_config_cache: join(folder, 'cache'),
@@ -89,7 +89,7 @@ test('a package registry that cannot be reached ends in a sentence', async (t) =
   assert.match(stdout, /the npm registry does not answer/);
 });
 
-test('tools of the build are installed with NODE_ENV=production, too', async (t) => {
+test('build tools are installed even with NODE_ENV=production', async (t) => {
   if (!requireTool(t, 'npm')) return;
   const folder = temporaryFolder(t);
   const write = (name: string, content: unknown): void =>
@@ -111,7 +111,7 @@ test('tools of the build are installed with NODE_ENV=production, too', async (t)
   assert.ok(existsSync(join(folder, 'node_modules/tool')));
 });
 
-test('a build removes what was compiled from sources that are gone', async (t) => {
+test('a build removes compiled files whose sources were deleted', async (t) => {
   const folder = temporaryFolder(t);
   const { removeOrphans } = await import(pathToFileURL(join(deploy, 'build.mjs')).href);
   mkdirSync(join(folder, 'core'));
@@ -124,7 +124,7 @@ test('a build removes what was compiled from sources that are gone', async (t) =
   );
 });
 
-test('large packages are listed, and are installed only if the user agrees', async (t) => {
+test('large system packages are listed and installed only after the user confirms', async (t) => {
   const folder = temporaryFolder(t);
   writeFileSync(join(folder, 'apt-get'), '');
   const module = pathToFileURL(join(deploy, 'debian-packages.mjs')).href;

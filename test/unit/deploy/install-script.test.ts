@@ -134,7 +134,7 @@ class AptHost {
     return this.sh(`${prefix}\n${documentedCommand(address)}`);
   }
 
-  /** Replaces a program for the script. */
+  /** Replaces a command with a shell script while install.sh runs. */
   replace(program: string, script: string): void {
     this.write(`/usr/local/bin/${program}`, `#!/bin/sh\n${script}\n`, 0o755);
   }
@@ -172,7 +172,7 @@ class AptHost {
   }
 }
 
-test('install.sh with apt', async (t) => {
+test('install.sh installs the package with apt', async (t) => {
   const tools = [...REPOSITORY_TOOLS, 'apt-get', 'curl', 'perl', 'setpriv'];
   if (!requireRealRoot(t) || !tools.every((tool) => requireTool(t, tool))) return;
   const site = await startSite(t);
@@ -235,7 +235,7 @@ test('install.sh with apt', async (t) => {
 
   await scenario('installs despite missing, unreachable and malformed sources', async (host) => {
     host.write('/etc/apt/sources.list.d/missing.list', `deb ${site.origin}/gone stable main\n`);
-    // apt gives up on a host whatever the port, so this source needs an address of its own.
+    // After a failure, apt skips all ports on that host, so this source needs its own IP address.
     host.write('/etc/apt/sources.list.d/unreachable.list', 'deb http://127.0.0.2:1 stable main\n');
     host.write('/etc/apt/sources.list.d/malformed.list', '<!DOCTYPE html>\n');
     host.write('/etc/apt/sources.list.d/malformed.sources', 'Types: deb\n');
@@ -278,7 +278,7 @@ test('install.sh with apt', async (t) => {
     }
   });
 
-  await scenario('tells an ordinary user a command that works', async (host) => {
+  await scenario('gives a non-root user a working sudo command', async (host) => {
     const user = 'setpriv --reuid=65534 --regid=65534 --clear-groups';
     const result = await host.sh(`${user} sh -c '${documentedCommand(host.address)}'`);
     host.assertFailed(result, /needs root/);
@@ -290,7 +290,7 @@ test('install.sh with apt', async (t) => {
 
 test('a truncated install.sh runs no command and fails', () => {
   const script = installer('KEY').trimEnd();
-  // The start of each line is tried, and every position near both ends of the script.
+  // Truncate the script at the start of each line, and at every position near its start and end.
   const lineStarts = [...script.matchAll(/\n/g)].map(({ index }) => index + 1);
   const edges = Array.from({ length: 40 }, (_, n) => [11 + n, script.length - 1 - n]).flat();
   for (const length of [...lineStarts.slice(1), ...edges]) {
@@ -301,14 +301,14 @@ test('a truncated install.sh runs no command and fails', () => {
   }
 });
 
-test('install.sh fails on a system without apt and dnf', async () => {
+test('install.sh fails on a system that has neither apt nor dnf', async () => {
   const script = `id() { echo 0; }; command() { false; }\n${installer('KEY')}`;
   const { code, stderr } = await run(['sh', '-c', script, 'sh', 'http://192.0.2.1']);
   assert.equal(code, 1);
   assert.match(stderr, /neither apt nor dnf/);
 });
 
-test('install.sh with dnf', async (t) => {
+test('install.sh installs the package with dnf', async (t) => {
   if (!requireRealRoot(t) || ![...REPOSITORY_TOOLS, 'dnf'].every((tool) => requireTool(t, tool)))
     return;
   const site = await startSite(t);
@@ -323,20 +323,23 @@ test('install.sh with dnf', async (t) => {
     return run(['sh', '-c', system + script.replaceAll('/etc/', `${root}/etc/`), 'sh', address]);
   };
 
-  await t.test('installs with umask 077 and a broken repository, and runs again', async (t) => {
-    const root = folderOf(t);
-    mkdirSync(join(root, 'etc/yum.repos.d'), { recursive: true });
-    const broken = `[broken]\nbaseurl=${site.origin}/gone\ngpgcheck=0\nskip_if_unavailable=0\n`;
-    writeFileSync(join(root, 'etc/yum.repos.d/broken.repo'), broken);
-    const first = await install(root);
-    assert.equal(first.code, 0, first.stderr);
-    assert.match(first.stdout, /^Installed:\s+weave-net-1\.0-1\./m);
-    assert.equal(statSync(join(root, repository)).mode & 0o777, 0o644);
-    const second = await install(root);
-    assert.equal(second.code, 0, second.stderr);
-  });
+  await t.test(
+    'install.sh succeeds twice with umask 077 and an unrelated broken dnf repository',
+    async (t) => {
+      const root = folderOf(t);
+      mkdirSync(join(root, 'etc/yum.repos.d'), { recursive: true });
+      const broken = `[broken]\nbaseurl=${site.origin}/gone\ngpgcheck=0\nskip_if_unavailable=0\n`;
+      writeFileSync(join(root, 'etc/yum.repos.d/broken.repo'), broken);
+      const first = await install(root);
+      assert.equal(first.code, 0, first.stderr);
+      assert.match(first.stdout, /^Installed:\s+weave-net-1\.0-1\./m);
+      assert.equal(statSync(join(root, repository)).mode & 0o777, 0o644);
+      const second = await install(root);
+      assert.equal(second.code, 0, second.stderr);
+    },
+  );
 
-  await t.test('fails on a wrong address and adds no repository', async (t) => {
+  await t.test('install.sh fails on a wrong URL without adding a dnf repository', async (t) => {
     const root = folderOf(t);
     const { code, stderr } = await install(root, `${site.origin}/gone`);
     assert.equal(code, 1);
@@ -344,7 +347,7 @@ test('install.sh with dnf', async (t) => {
     assert.ok(!existsSync(join(root, repository)));
   });
 
-  await t.test('rejects a modified package', async (t) => {
+  await t.test('install.sh rejects a tampered RPM package', async (t) => {
     site.corrupt = (path, body) => (path.endsWith('.rpm') ? body.reverse() : body);
     const { code, stdout, stderr } = await install(folderOf(t));
     assert.equal(code, 1);

@@ -1,14 +1,17 @@
-/** Man pages name every command and option, and no text is taken for a macro of roff. */
+/**
+ * Tests that the man pages cover every command and option, and that no text is mistaken for a roff
+ * macro.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { COMMAND_GROUPS } from '../../../cli/command-list.js';
 import { settingsPage, weavePage, weaverPage } from '../../../deploy/package/man-pages.js';
 import { optionSpecs } from '../../../router/options/option-table.js';
 
-/** What a terminal shows of the text. */
+/** Removes roff escapes to get the text that a terminal displays. */
 const shown = (page: string): string => page.replaceAll('\\-', '-').replaceAll('\\&', '');
 
-test('weave(8), weaver(8) and weave.yaml(5) are complete', () => {
+test('the man pages document every command and option', () => {
   const [weave, weaver, settings] = [weavePage, weaverPage, settingsPage].map((page) =>
     shown(page('3.0.0')),
   ) as [string, string, string];
@@ -22,7 +25,7 @@ test('weave(8), weaver(8) and weave.yaml(5) are complete', () => {
   assert.doesNotMatch(settings, /^\.B (password|help|take-over): /m, 'not allowed in the file');
 });
 
-test('only macros begin a line with a dot', () => {
+test('only known roff macros start a man page line with a dot', () => {
   for (const page of [weavePage, weaverPage, settingsPage]) {
     const macros = page('3.0.0').match(/^[.'].*/gm) ?? [];
     const known = /^\.(TH|SH|SS|TP|PP|RS|RE|EX|EE|br|B|BR|I)\b/;

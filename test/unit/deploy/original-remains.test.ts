@@ -1,4 +1,7 @@
-/** A host of Weave Net 2 on which a package is installed: its command and unit have our names. */
+/**
+ * Tests installing the package on a Weave Net 2 host, whose command and systemd unit have the same
+ * names as the new ones.
+ */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
@@ -12,7 +15,7 @@ import {
 } from '../../../deploy/package/maintainer-scripts.js';
 import { requireNetns } from '../../support/requirements.js';
 
-test('the installation names files of Weave Net 2 that come before ours', (t) => {
+test('package installation reports Weave Net 2 files that would shadow the new ones', (t) => {
   const root = mkdtempSync(join(tmpdir(), 'weave-remains-'));
   t.after(() => rmSync(root, { recursive: true }));
   const command = join(root, 'usr/local/bin/weave');
@@ -35,14 +38,14 @@ test('the installation names files of Weave Net 2 that come before ours', (t) =>
   assert.equal(found(), '');
 });
 
-test('the removal of the package does not run the command of Weave Net 2', () => {
+test('package removal does not run the Weave Net 2 weave script', () => {
   assert.doesNotMatch(LEAVE_NETWORK, /(^|[^/])weave reset/m);
 });
 
-test('a new host is to make a password, one that ran without is not given any by an update', (t) => {
+test('a fresh install creates an empty password file, but an upgrade does not', (t) => {
   if (!requireNetns(t)) return;
   const install = (...args: string[]): string => {
-    // In place of the machine's own, which stay as they are.
+    // Mount tmpfs over /etc and /run so that the real directories are not modified.
     const script = `set -e; mount -t tmpfs none /etc; mount -t tmpfs none /run
       sh -ec "$0" postinst "$@" >&2; stat -c '%s %a' /etc/weave/password || true`;
     const argv = ['-m', 'sh', '-c', script, AFTER_INSTALLATION, ...args];

@@ -1,5 +1,5 @@
 /**
- * The packages of distributions, made of small files instead of the programs.
+ * Tests the Debian and RPM packages, using small placeholder files instead of the real binaries.
  *
  * @tools rpm
  * @suite full
@@ -25,7 +25,7 @@ const DEBIAN_ONLY = [
   '/usr/share/lintian/overrides/weave-net',
 ];
 
-test('the Debian and the RPM package install the same readable files, even with umask 077', (t) => {
+test('the Debian and RPM packages install the same world-readable files, even when built with umask 077', (t) => {
   if (!['dpkg-deb', 'rpmbuild', 'rpm'].every((tool) => requireTool(t, tool))) return;
   const umask = process.umask(0o077);
   t.after(() => process.umask(umask));
@@ -42,7 +42,7 @@ test('the Debian and the RPM package install the same readable files, even with 
     const rpm = buildRpmPackage(projectRoot, programs, folder, target);
     const inDebian = output('dpkg-deb', '--contents', debian)
       .filter((line) => !line.startsWith('d'))
-      // Mode, owner, size, date, time, name, and where a link leads.
+      // The columns are mode, owner, size, date, time, name and symlink target.
       .map((line) => (line.split(/\s+/)[5] ?? '').slice(1));
     const inRpm = output('rpm', '-qp', '--queryformat', '[%{FILEMODES:perms} %{FILENAMES}\n]', rpm)
       .filter((line) => !line.startsWith('d'))
@@ -59,13 +59,13 @@ test('the Debian and the RPM package install the same readable files, even with 
     );
     for (const path of [
       ...['/usr/bin/weave', '/usr/share/doc/weave-net/licenses.txt'],
-      // Network managers leave the interfaces alone.
+      // These files stop systemd-networkd and NetworkManager from managing the Weave interfaces.
       '/usr/lib/systemd/network/10-weave-net.network',
       '/usr/lib/NetworkManager/conf.d/10-weave-net.conf',
     ]) {
       assert.ok(inRpm.includes(path), path);
     }
-    // Removal leaves the network, an update does not.
+    // Removing the package runs `weave reset`, but upgrading it does not.
     assert.match(
       output('rpm', '-qp', '--scripts', rpm).join('\n'),
       /"\$1" = 0 .*\n +\S+weave reset/,
@@ -73,7 +73,7 @@ test('the Debian and the RPM package install the same readable files, even with 
   }
 });
 
-test('each Debian dependency has the version of the newest symbol that is needed', () => {
+test('the minimum version of each Debian dependency follows from the newest symbol used', () => {
   const dependencies = (libraries: Record<string, string[]>): string[] =>
     libraryDependencies(
       new Map(Object.entries(libraries).map(([soname, versions]) => [soname, new Set(versions)])),

@@ -1,5 +1,6 @@
 /**
- * Alert rules and dashboard use metrics that exist; `promtool` checks the rules if it is here.
+ * Checks that the alert rules and the Grafana dashboard use only existing metrics, and runs
+ * `promtool` on the rules if it is installed.
  *
  * @tools prometheus
  * @suite full
@@ -41,7 +42,7 @@ function knownMetrics(): ReadonlySet<string> {
 const namesIn = (expression: string): string[] =>
   expression.match(/\bweave(?:npc)?_[a-z_]+/g) ?? [];
 
-test('every metric of the alerts and the dashboard exists', () => {
+test('the alert rules and the Grafana dashboard use only metrics that exist', () => {
   const known = knownMetrics();
   const { groups } = parse(readFileSync(ALERTS, 'utf8')) as Rules;
   const alerts = groups.flatMap(({ rules }) => rules.map(({ expr }) => expr));

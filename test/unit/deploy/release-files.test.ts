@@ -1,5 +1,5 @@
 /**
- * What users check before they install a release, and what apt and dnf check for them.
+ * Tests release verification, both by hand and through apt and dnf.
  *
  * @tools apt-ftparchive createrepo_c dnf gpg rpm
  * @suite full
@@ -36,7 +36,7 @@ function folderOf(t: TestContext): string {
   return folder;
 }
 
-test('the commands in the release notes verify the files, and refuse changed ones', async (t) => {
+test('the verification commands in the release notes accept signed files and reject modified ones', async (t) => {
   if (!requireTool(t, 'gpg')) return;
   const out = folderOf(t);
   packChart(projectRoot, out, version);
@@ -60,11 +60,11 @@ test('the commands in the release notes verify the files, and refuse changed one
   assert.notEqual(await verify(), 0);
 });
 
-test('apt and dnf find the newest package for their machine, and refuse changed lists', async (t) => {
+test('apt and dnf find the newest package for their architecture and reject tampered metadata', async (t) => {
   if (![...REPOSITORY_TOOLS, 'apt-get', 'dnf'].every((tool) => requireTool(t, tool))) return;
   const [out, etc] = [folderOf(t), folderOf(t)];
   await writeRepository(t, out);
-  // As install.sh does it, below a folder of its own.
+  // Configure apt as install.sh does, but in a temporary directory.
   const installer = readFileSync(join(out, 'install.sh'), 'utf8');
   const [, armoured = ''] = /<< 'END'\n(.*?)END\n/s.exec(installer) ?? [];
   writeFileSync(join(etc, 'key.asc'), armoured);
@@ -114,7 +114,7 @@ test('apt and dnf find the newest package for their machine, and refuse changed 
   assert.doesNotMatch((await query()).stdout, /weave-net/);
 });
 
-test('a release without notes, or without its private key, is refused', (t) => {
+test('a release fails without release notes or without the private signing key', (t) => {
   assert.throws(
     () => notesOf('# Changelog\n## 3.0.0\n', '3.1.0-beta.1'),
     /no section "## 3\.1\.0"/,

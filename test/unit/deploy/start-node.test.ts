@@ -1,4 +1,7 @@
-/** The script that runs a node's router in its container, with a program of one line as the router. */
+/**
+ * Tests start-node.sh, which supervises the router in its Kubernetes container. A short shell
+ * script stands in for the router.
+ */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -10,7 +13,10 @@ import { projectRoot } from '../../support/vectors.js';
 
 const LIMIT_MS = 20_000;
 
-/** @param router script, which notes each start in `$F/starts` and its state in `$F/weave`. */
+/**
+ * Runs start-node.sh with the shell script `router` as a fake router. Each start is recorded in
+ * `$F/starts`, and the fake router writes its readiness to `$F/weave`.
+ */
 function startNode(t: TestContext, router: string) {
   const folder = mkdtempSync(join(tmpdir(), 'start-node-'));
   t.after(() => rmSync(folder, { recursive: true }));
@@ -35,26 +41,26 @@ function startNode(t: TestContext, router: string) {
 const READY = 'printf "99\\nok\\n" > $F/weave';
 const STARTING = 'printf "99\\nthe router is starting\\n" > $F/weave';
 
-test('a router that was ready is started again at once, but not for ever', async (t) => {
+test('start-node.sh restarts a router that crashes after becoming ready, up to a limit', async (t) => {
   const { ended, starts } = startNode(t, `${READY}; kill -KILL $$`);
   assert.equal(await ended, 128 + 9);
   assert.equal(starts().length, 9);
   assert.equal(starts()[0], '--kubernetes --no-fastdp');
 });
 
-test('one that can not start is left to the kubelet', async (t) => {
+test('start-node.sh exits if the router fails before becoming ready', async (t) => {
   const { ended, starts } = startNode(t, `${STARTING}; exit 7`);
   assert.equal(await ended, 7);
   assert.equal(starts().length, 1);
 });
 
-test('the log of one that refuses its settings ends with its reason', async (t) => {
+test('the container log ends with the router error when a setting is invalid', async (t) => {
   const { ended, log } = startNode(t, 'echo "WEAVE_MTU: too small" >&2; exit 1');
   assert.equal(await ended, 1);
   assert.equal(log(), 'WEAVE_MTU: too small\n');
 });
 
-test('the signal of the kubelet reaches the router, which may take its time', async (t) => {
+test('start-node.sh forwards SIGTERM to the router and waits for it to exit', async (t) => {
   const slow = `trap 'sleep 0.3; echo ended >> $F/starts; exit 1' TERM
     kill -TERM $PPID; while :; do sleep 0.05; done`;
   const { ended, starts } = startNode(t, `${READY}; ${slow}`);

@@ -1,4 +1,4 @@
-/** What `npm start` decides to do on machines that lack something, and what it advises. */
+/** Tests what `npm start` does and advises on hosts that lack privileges or tools. */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -43,29 +43,35 @@ const CASES: readonly [title: string, host: object, args: string[], mode: string
       /-- --password PASSWORD --password=PASSWORD '--nickname=a b'\n/,
     ],
     [
-      'names both options of a container that has neither',
+      'suggests --cap-add and --device in a container that lacks both',
       { hasNetAdmin: false, tunError: 'ENOENT', ...NO_NAMESPACES },
       [],
       'impossible',
       /--cap-add NET_ADMIN --device \/dev\/net\/tun/,
     ],
-    ['names the missing tun module', { tunError: 'ENOENT' }, [], 'impossible', /modprobe tun/],
     [
-      'explains a /dev/net/tun that only root may open',
+      'suggests modprobe if the tun module is missing',
+      { tunError: 'ENOENT' },
+      [],
+      'impossible',
+      /modprobe tun/,
+    ],
+    [
+      'suggests chmod if only root can open /dev/net/tun',
       { ...USER, tunError: 'EACCES' },
       [],
       'impossible',
       /sudo chmod 666 \/dev\/net\/tun/,
     ],
     [
-      "names Ubuntu's AppArmor restriction",
+      "explains Ubuntu's AppArmor restriction on user namespaces",
       { ...USER, ...NO_NAMESPACES, ...APPARMOR },
       [],
       'impossible',
       /sudo sysctl -w kernel\.apparmor_restrict_unprivileged_userns=0/,
     ],
     [
-      'names the package of a missing unshare',
+      'names the package to install if unshare is missing',
       { ...USER, packageManager: 'apk', hasProgram: (name: string) => name !== 'unshare' },
       [],
       'impossible',
@@ -87,7 +93,7 @@ test('the demo uses a user namespace only if it lacks privileges', () => {
   assert.equal(planStart({ ...ROOT, ...USER }, ['--demo']).inUserNamespace, true);
 });
 
-test('missing programs come with the install command of the distribution', () => {
+test('the advice for missing tools uses the package manager of the distribution', () => {
   const endings = [
     ['apt-get', 'sudo apt-get update && sudo apt-get install iproute2 nftables'],
     ['dnf', 'sudo dnf install iproute nftables'],

@@ -1,4 +1,7 @@
-/** The list of wrong settings, which `cluster/newcomer.test.ts` rolls out, has every setting there is. */
+/**
+ * Checks that the list of invalid settings deployed by `cluster/newcomer.test.ts` covers every
+ * setting.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -8,10 +11,10 @@ import { manifestText } from '../../support/cluster/cluster.js';
 import { type PodSpec, WRONG_SETTINGS } from '../../support/cluster/wrong-settings.js';
 import { projectRoot } from '../../support/vectors.js';
 
-/** Changed with the entries that they refer to. */
+/** Structural keys, which are covered through the entries that they contain or identify. */
 const PARTS = ['containers', 'volumes', 'name', 'env', 'volumeMounts'];
 
-test('each setting of manifest, chart and manual has a wrong value', () => {
+test('every setting in the manifest, Helm chart and documentation has an invalid-value test case', () => {
   const objects = parseAllDocuments(manifestText('base/weave-net.yaml')).map((one) => one.toJS());
   const spec: PodSpec = objects.find(({ kind }) => kind === 'DaemonSet').spec.template.spec;
   const [container = { env: [] }] = spec.containers;

@@ -1,4 +1,4 @@
-/** Names with thousands of addresses. */
+/** Tests DNS responses for names that have thousands of addresses. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { decode, encode } from 'dns-packet';
@@ -24,7 +24,7 @@ function zoneOfMany(): Zone {
   return new Zone({ domain: 'weave.local.', ttlSeconds: 1 }, { table, overlayNetworks: () => [] });
 }
 
-test('an answer has as many addresses as fit, others each time', () => {
+test('a truncated DNS response contains a random subset of as many addresses as fit', () => {
   const zone = zoneOfMany();
   const random = new SeededRandom(1);
   const seen = new Set<string>();
@@ -40,17 +40,17 @@ test('an answer has as many addresses as fit, others each time', () => {
     assert.equal(new Set(addresses).size, addresses.length);
     for (const address of addresses) seen.add(address);
   }
-  // 500 draws of 30 miss one address in 148 on average.
+  // After 500 responses of 30 addresses, about one address in 148 has not been seen.
   assert.ok(seen.size > ADDRESSES * 0.98, `${seen.size}`);
 });
 
-test('addresses that no answer could hold are not looked up for SRV records', () => {
+test('an SRV response omits additional address records if there are too many to fit', () => {
   const answer = zoneOfMany().resolve('_all._tcp.weave.local.', 'SRV');
   assert.ok(answer.kind === 'answer');
   assert.deepEqual([answer.records.length, answer.additionals.length], [2, 0]);
 });
 
-test('the reverse name of a workload has a PTR record and no other', () => {
+test('the reverse DNS name of a workload has only a PTR record', () => {
   const zone = zoneOfMany();
   const typesIn = (type: string): string[] => {
     const answer = zone.resolve('1.0.32.10.in-addr.arpa.', type);

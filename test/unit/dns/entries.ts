@@ -1,9 +1,9 @@
-/** Entries and machines for tests of the name service, and the shapes of its golden data. */
+/** Shared fixtures for the DNS tests, and the types of the DNS test vectors. */
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { isLive, type NameEntry } from '../../../dns/name-entry.js';
 import { Names } from '../../../dns/names.js';
 
-/** As the golden data has it. */
+/** A DNS entry in the format of the test vectors. */
 export interface VectorEntry {
   readonly hostname: string;
   readonly origin: string;
@@ -39,7 +39,10 @@ export function entry(changed: Partial<NameEntry> = {}): NameEntry {
   };
 }
 
-/** A machine whose clock, peers and messages the test owns. */
+/**
+ * Wraps the `Names` state machine with a fake clock and peer list, and records the messages that it
+ * sends.
+ */
 export class NamesRig {
   nowS = 1_700_000_000;
   nowMs = 1000;
@@ -66,7 +69,7 @@ export class NamesRig {
     return this.names.handleGossip({ timestamp, entries, unusable: 0 }, this.nowMs);
   }
 
-  /** Time passes, with the wake-ups of the machine. */
+  /** Advances the clock by `ms`, firing the state machine's timeouts as they become due. */
   pass(ms: number): void {
     const endMs = this.nowMs + ms;
     while (this.names.nextTimeout().atMs <= endMs) {

@@ -1,4 +1,4 @@
-/** Merging names: the order, grouping and repetition of messages make no difference. */
+/** Property tests showing that merging DNS entries is commutative, associative and idempotent. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -8,7 +8,7 @@ import { NamesNews } from '../../../dns/legacy/name-channel.js';
 import { identityOf, isLive, type NameEntry } from '../../../dns/name-entry.js';
 import { NameTable } from '../../../dns/name-table.js';
 
-/** Few values each, so that entries meet. */
+/** Each field has only a few possible values, so that generated entries often collide. */
 const entries = fc.array(
   fc.record({
     hostname: fc.constantFrom('web.weave.local.', 'Web.weave.local.', 'a.b.'),
@@ -35,7 +35,7 @@ function merged(...messages: readonly (readonly NameEntry[])[]): NameTable {
   return table;
 }
 
-test('merging commutes', () => {
+test('merging DNS entries is commutative', () => {
   fc.assert(
     fc.property(entries, entries, (a, b) => {
       assert.deepEqual(stateOf(merged(a, b)), stateOf(merged(b, a)));
@@ -43,7 +43,7 @@ test('merging commutes', () => {
   );
 });
 
-test('merging is associative: updates that were merged on the way give the same result', () => {
+test('merging DNS updates in transit gives the same result as applying them one by one', () => {
   fc.assert(
     fc.property(entries, entries, entries, (a, b, c) => {
       const news = [a, b, c].map((list) => new NamesNews(list, 1));
@@ -55,7 +55,7 @@ test('merging is associative: updates that were merged on the way give the same 
   );
 });
 
-test('merging is idempotent and reports exactly the entries that changed', () => {
+test('merging DNS entries is idempotent and reports exactly the entries that changed', () => {
   fc.assert(
     fc.property(entries, entries, (a, b) => {
       const table = merged(a);
@@ -69,7 +69,7 @@ test('merging is idempotent and reports exactly the entries that changed', () =>
   );
 });
 
-test('the highest version wins; among equal versions, the latest removal', () => {
+test('when DNS entries conflict, the highest version wins and the latest tombstone breaks ties', () => {
   fc.assert(
     fc.property(entries, (list) => {
       for (const entry of merged(list).all()) {
@@ -83,7 +83,7 @@ test('the highest version wins; among equal versions, the latest removal', () =>
   );
 });
 
-test('the indexes contain live entries and nothing else', () => {
+test('the forward and reverse DNS indexes contain exactly the live entries', () => {
   fc.assert(
     fc.property(entries, entries, fc.boolean(), (a, b, drop) => {
       const table = merged(a, b);

@@ -1,4 +1,7 @@
-/** Hosts with keys speak for themselves: nobody else registers or removes names of theirs. */
+/**
+ * Tests signed DNS records. Once a host has a key, no other peer can register or remove names on
+ * its behalf.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HostKey } from '../../../core/crypto/host-key.js';
@@ -14,7 +17,7 @@ import type { AnyChannel, GossipData, GossipSender } from '../../../mesh/gossip-
 import { entry as topologyEntry } from '../../support/topology.js';
 import { entry } from './entries.js';
 
-const [ALICE, BOB, MALLORY, ORIGINAL] = [11, 12, 13, 14] as PeerName[] as [
+const [ALICE, BOB, MALLORY, LEGACY] = [11, 12, 13, 14] as PeerName[] as [
   PeerName,
   PeerName,
   PeerName,
@@ -23,11 +26,11 @@ const [ALICE, BOB, MALLORY, ORIGINAL] = [11, 12, 13, 14] as PeerName[] as [
 const START_MS = 1_700_000_000_000;
 type Sent = readonly [channel: string, payload: Uint8Array];
 
-/** Keys, the topology and the time are the test's. */
-class World {
+/** A simulated network in which the test controls the host keys, the topology and the clock. */
+class TestNetwork {
   nowMs = 1000;
   readonly keys = new Map<PeerName, HostKey>();
-  readonly known = new Set([ALICE, BOB, MALLORY, ORIGINAL]);
+  readonly known = new Set([ALICE, BOB, MALLORY, LEGACY]);
 
   host(name: PeerName): Host {
     const key = new HostKey(new Uint8Array(32).fill(name));
@@ -40,10 +43,10 @@ class Host {
   readonly names: Names;
   readonly book: Book;
   readonly sent: Sent[] = [];
-  readonly #world: World;
+  readonly #world: TestNetwork;
   readonly #channels = new Map<string, AnyChannel>();
 
-  constructor(world: World, self: PeerName, hostKey: HostKey) {
+  constructor(world: TestNetwork, self: PeerName, hostKey: HostKey) {
     this.#world = world;
     const nowMs = (): number => world.nowMs;
     const clock = { nowMs, wallMs: () => START_MS + world.nowMs };
@@ -84,7 +87,7 @@ class Host {
     }
   }
 
-  /** What neighbours are sent when they connect. */
+  /** Returns the full gossip state that a newly connected neighbour would receive. */
   state(): Sent[] {
     return [...this.#channels.values()].flatMap((channel) =>
       [...(channel.completeState?.()?.encode() ?? [])].map(
@@ -111,18 +114,18 @@ const unsigned = (...entries: NameEntry[]): Sent => [
   addressCodec.encode({ timestamp: START_MS / 1000, entries }),
 ];
 
-test('names of a host with a key are what it says itself, whoever says something else', () => {
-  const world = new World();
+test('unsigned gossip cannot add or remove the DNS names of a host that has a key', () => {
+  const world = new TestNetwork();
   const [alice, bob] = [world.host(ALICE), world.host(BOB)];
   alice.add('web');
   alice.add('db', '10.32.0.2');
   bob.hear(ALICE, alice.sent);
   assert.deepEqual(bob.of(ALICE), ['db', 'web']);
 
-  const stolen = entry({ origin: ALICE, hostname: 'bank.weave.local.' });
+  const forged = entry({ origin: ALICE, hostname: 'bank.weave.local.' });
   const [web] = [...bob.names.table.lookUp('web.weave.local.')] as [NameEntry];
   const removed = { ...web, version: 9, tombstone: START_MS / 1000 };
-  bob.hear(MALLORY, [unsigned(stolen, removed)]);
+  bob.hear(MALLORY, [unsigned(forged, removed)]);
   assert.deepEqual(bob.of(ALICE), ['db', 'web']);
 
   alice.names.remove({ hostname: 'web.weave.local.' });
@@ -133,28 +136,32 @@ test('names of a host with a key are what it says itself, whoever says something
   assert.deepEqual(bob.of(ALICE), []);
 });
 
-test('originals hear all names as before, and are believed about their own', () => {
-  const world = new World();
+test('legacy peers receive all DNS names, and their own unsigned names are accepted', () => {
+  const world = new TestNetwork();
   const [alice, bob] = [world.host(ALICE), world.host(BOB)];
   alice.add('web');
   bob.hear(ALICE, alice.sent);
-  const theirs = entry({ origin: ORIGINAL, hostname: 'old.weave.local.' });
-  bob.hear(ORIGINAL, [unsigned(theirs)]);
-  assert.deepEqual(bob.of(ORIGINAL), ['old']);
-  const told = bob
+  const theirs = entry({ origin: LEGACY, hostname: 'old.weave.local.' });
+  bob.hear(LEGACY, [unsigned(theirs)]);
+  assert.deepEqual(bob.of(LEGACY), ['old']);
+  const gossiped = bob
     .state()
     .flatMap(([channel, payload]) =>
       channel === addressCodec.channel ? addressCodec.decode(payload).entries : [],
     );
-  assert.deepEqual(told.map(({ hostname }) => hostname).sort(), [
+  assert.deepEqual(gossiped.map(({ hostname }) => hostname).sort(), [
     'old.weave.local.',
     'web.weave.local.',
   ]);
-  assert.equal(told.find(({ origin }) => origin === ALICE)?.version, 0, 'as its host numbers it');
+  assert.equal(
+    gossiped.find(({ origin }) => origin === ALICE)?.version,
+    0,
+    'as its host numbers it',
+  );
 });
 
-test('a host without a key yet is believed like an original, until its page counts', () => {
-  const world = new World();
+test('unsigned DNS names are accepted for a host only while its key is unknown', () => {
+  const world = new TestNetwork();
   const [alice, bob] = [world.host(ALICE), world.host(BOB)];
   const key = world.keys.get(ALICE) as HostKey;
   alice.add('web');
@@ -169,7 +176,7 @@ test('a host without a key yet is believed like an original, until its page coun
   bob.pass(500);
   assert.deepEqual(bob.of(ALICE), ['web']);
 
-  // It goes back to Weave Net 2.
+  // Alice is downgraded to Weave Net 2.
   world.keys.delete(ALICE);
   bob.pass(500);
   bob.hear(ALICE, [unsigned(entry({ origin: ALICE, hostname: 'old.weave.local.' }))]);
@@ -187,9 +194,9 @@ test('a host without a key yet is believed like an original, until its page coun
   assert.deepEqual(bob.of(ALICE), ['web'], 'back without another word');
 });
 
-test('where all hosts have pages, changes are not told a second time', () => {
-  const world = new World();
-  world.known.delete(ORIGINAL);
+test('DNS changes are not broadcast on the legacy channel when all peers are v3 peers', () => {
+  const world = new TestNetwork();
+  world.known.delete(LEGACY);
   world.known.delete(MALLORY);
   world.host(BOB);
   const alice = world.host(ALICE);
@@ -205,8 +212,8 @@ test('where all hosts have pages, changes are not told a second time', () => {
   );
 });
 
-test('a change costs one page, and hundreds of names few signatures', () => {
-  const world = new World();
+test('DNS names are batched into signed records, and a change republishes only one record', () => {
+  const world = new TestNetwork();
   const [alice, bob] = [world.host(ALICE), world.host(BOB)];
   for (let i = 0; i < 300; i++) alice.add(`n${i}`);
   const pages = alice
@@ -232,7 +239,7 @@ test('a change costs one page, and hundreds of names few signatures', () => {
   );
 });
 
-test('all kinds of names are written as they are, and have limits', () => {
+test('the DNS record codec round-trips A and AAAA entries and enforces size limits', () => {
   const names = [
     entry({ origin: ALICE, containerId: 'ab'.repeat(32), version: 2 ** 40 }),
     entry({ origin: ALICE, containerId: 'weave:expose', type: 'AAAA', data: 'fd00::1' }),

@@ -1,4 +1,7 @@
-/** The machine of names against the original's golden data, and each of its defects mended. */
+/**
+ * Tests the `Names` state machine against vectors recorded from Weave Net 2, and covers the Weave
+ * Net 2 bugs that it fixes.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
@@ -58,18 +61,18 @@ const listed = (entries: readonly NameEntry[]): NameEntry[] => [...entries].sort
 const expected = (entries: readonly VectorEntry[] | null | undefined): NameEntry[] =>
   listed((entries ?? []).map(fromVector));
 
-/** An entry that is there already is not there twice; the original's list grew. */
+/** The vector in which Weave Net 2 duplicates an existing entry. This implementation does not. */
 const REPEATS = 'repeat of such a pair in the other order: duplicates appear';
 
 for (const vector of vectors.merges) {
-  test(`merge as the original: ${vector.name}`, () => {
+  test(`DNS table merge vector from Weave Net 2: ${vector.name}`, () => {
     const table = new NameTable();
     table.merge(vector.ours.map(fromVector));
     const before = listed([...table.all()]);
     const { changed } = table.merge(vector.incoming.map(fromVector));
     const after = listed([...table.all()]);
     if (vector.panic !== undefined) {
-      // A message with an entry twice made the original end; here the newer one counts.
+      // Weave Net 2 panics on a message that contains an entry twice. Here the newer entry wins.
       assert.equal(after.length, 1);
       assert.equal(after[0]?.version, 1);
     } else if (vector.name === REPEATS) {
@@ -81,13 +84,13 @@ for (const vector of vectors.merges) {
           new Set(b.map((e) => JSON.stringify(e))),
         );
       sameSet(after, expected(vector.after));
-      // What was there already may be sent on or not; the golden data calls only changes new.
+      // The vectors list only the entries that changed as new.
       sameSet(listed(changed), expected(vector.new));
     }
   });
 }
 
-test('entries waiting for a connection merge as in the original', () => {
+test('queued DNS updates are merged the same way as in Weave Net 2', () => {
   for (const { a, b, merged } of vectors.sender_accumulation) {
     const [newsA, newsB] = [a, b].map(
       ({ timestamp, entries }) => new NamesNews(entries.map(fromVector), timestamp),
@@ -101,11 +104,11 @@ test('entries waiting for a connection merge as in the original', () => {
   }
 });
 
-/** Where this version does better than the golden data, by sequence and step. */
-const BETTER: ReadonlyMap<string, ReadonlySet<number>> = new Map([
-  // Removal by name ignores case, as looking up does: step 16 removes `C1.Weave.Local.`, too.
+/** Steps that intentionally differ from the vectors, keyed by sequence name. */
+const INTENTIONAL_DIFFERENCES: ReadonlyMap<string, ReadonlySet<number>> = new Map([
+  // Removal by name is case-insensitive, like lookup, so step 16 also removes `C1.Weave.Local.`.
   ['registering and deleting', new Set([16, 17, 18, 19, 20, 21, 22])],
-  // We never are a peer that is gone.
+  // The local peer never treats itself as departed.
   ['container death', new Set([6])],
 ]);
 const DEFECTS: ReadonlySet<string> = new Set([
@@ -115,10 +118,10 @@ const DEFECTS: ReadonlySet<string> = new Set([
 
 for (const { name, steps } of vectors.sequences) {
   if (DEFECTS.has(name)) continue;
-  test(`sequence as the original: ${name}`, () => {
+  test(`DNS event sequence recorded from Weave Net 2: ${name}`, () => {
     const rig = new NamesRig();
     for (const [index, step] of steps.entries()) {
-      if (BETTER.get(name)?.has(index)) continue;
+      if (INTENTIONAL_DIFFERENCES.get(name)?.has(index)) continue;
       const where = `step ${index}: ${step.event}`;
       if (step.now !== undefined) rig.nowS = step.now;
       rig.broadcasts.length = 0;
@@ -178,7 +181,7 @@ function perform(rig: NamesRig, step: Step) {
   }
 }
 
-test('tombstones are kept for half an hour', () => {
+test('DNS tombstones are kept for 30 minutes', () => {
   for (const { age_s: ageS, kept } of vectors.tombstone_expiry) {
     const table = new NameTable();
     table.merge([entry({ tombstone: 1_700_000_000 - ageS, version: 1 })]);
@@ -188,7 +191,7 @@ test('tombstones are kept for half an hour', () => {
   }
 });
 
-test('tombstones of a time when the clock was ahead do not stay for ever', () => {
+test('expiry removes a DNS tombstone dated far in the future', () => {
   const table = new NameTable();
   const dayS = 86_400;
   table.merge([entry({ tombstone: 1_700_000_000 + 365 * dayS, version: 1 })]);
@@ -196,7 +199,7 @@ test('tombstones of a time when the clock was ahead do not stay for ever', () =>
   assert.equal(table.size, 0);
 });
 
-test('a name registered again with other case is the same registration', () => {
+test('DNS name registration and removal are case-insensitive', () => {
   const rig = new NamesRig();
   const address = parseAddress('10.32.0.1');
   for (const name of ['Foo.weave.local.', 'foo.weave.local.', 'FOO.weave.local.']) {
@@ -212,14 +215,14 @@ test('a name registered again with other case is the same registration', () => {
   assert.deepEqual(rig.addresses('foo.weave.local.'), ['10.32.0.1']);
 });
 
-test('an entry that a message repeats is merged once', () => {
+test('a DNS entry repeated within one message is merged only once', () => {
   const rig = new NamesRig();
   const result = rig.gossip([entry(), entry({ version: 1 }), entry()]);
   assert.deepEqual(rig.all(), [entry({ version: 1 })]);
   assert.deepEqual(result?.news, [entry({ version: 1 })]);
 });
 
-test('old tombstones are not learnt again, but still remove live entries', () => {
+test('an expired tombstone removes a live DNS entry but is not learned again', () => {
   const rig = new NamesRig();
   const old = entry({ tombstone: rig.nowS - TOMBSTONE_LIFETIME_S - 1, version: 1 });
   rig.gossip([old]);
@@ -233,7 +236,7 @@ test('old tombstones are not learnt again, but still remove live entries', () =>
   assert.deepEqual(rig.all(), [], 'no neighbour brings it back');
 });
 
-test('tombstones of a time to come remove live entries, and do not stay for ever', () => {
+test('a gossiped tombstone with a future timestamp removes a live DNS entry and then expires', () => {
   const rig = new NamesRig();
   const future = entry({ tombstone: 2 ** 52, version: 1 });
   rig.gossip([future]);
@@ -246,7 +249,7 @@ test('tombstones of a time to come remove live entries, and do not stay for ever
   assert.deepEqual(rig.all(), []);
 });
 
-test('a name whose last version somebody has used up is not lost', () => {
+test('a forged entry with the maximum version cannot remove or resurrect a local DNS name', () => {
   const [us, others] = [new NamesRig(), new NameTable()];
   us.names.onBroadcast = (entries) => void others.merge(entries.filter(isUsable));
   const isUsable = ({ version }: NameEntry): boolean => version <= MAX_VERSION;
@@ -270,19 +273,19 @@ test('a name whose last version somebody has used up is not lost', () => {
   assert.deepEqual([...others.lookUp('old.weave.local.')], [], 'nor does one come back');
 });
 
-test('names that arrive before their peer is known wait for it', () => {
+test('DNS entries from an unknown peer are held until that peer joins the topology', () => {
   const rig = new NamesRig();
-  const stranger = 77 as PeerName;
-  assert.deepEqual(rig.gossip([entry({ origin: stranger })]), { news: [], relayed: [] });
+  const unknownPeer = 77 as PeerName;
+  assert.deepEqual(rig.gossip([entry({ origin: unknownPeer })]), { news: [], relayed: [] });
   rig.pass(2000);
   assert.deepEqual(rig.all(), []);
-  rig.known.add(stranger);
+  rig.known.add(unknownPeer);
   rig.pass(1000);
-  assert.deepEqual(rig.all(), [entry({ origin: stranger })]);
-  assert.deepEqual(rig.news, [[entry({ origin: stranger })]], 'and are passed on then');
+  assert.deepEqual(rig.all(), [entry({ origin: unknownPeer })]);
+  assert.deepEqual(rig.news, [[entry({ origin: unknownPeer })]], 'and are passed on then');
 });
 
-test('names of a peer that never joins are dropped, and their number is limited', () => {
+test('DNS entries held for unknown peers are limited in number and expire', () => {
   const rig = new NamesRig();
   const names = Array.from({ length: MAX_ASIDE_ENTRIES + 10 }, (_, i) =>
     entry({ origin: (100 + (i % 50)) as PeerName, hostname: `h${i}.` }),
@@ -295,7 +298,7 @@ test('names of a peer that never joins are dropped, and their number is limited'
   assert.deepEqual(rig.all(), []);
 });
 
-test('a short loss of contact removes no names, a long one does', () => {
+test('the DNS names of a peer survive a short disconnection but not a long one', () => {
   const rig = new NamesRig();
   rig.gossip([entry()]);
   rig.known.delete(OTHER);
@@ -323,7 +326,7 @@ test('a short loss of contact removes no names, a long one does', () => {
   assert.deepEqual(rig.all(), []);
 });
 
-test('names of a peer with a wrong clock are refused, its connection stays', () => {
+test('DNS gossip from a peer with excessive clock skew is ignored without closing the connection', () => {
   const rig = new NamesRig();
   assert.equal(rig.gossip([entry()], rig.nowS + 901), null);
   assert.deepEqual(rig.all(), []);
@@ -334,14 +337,14 @@ test('names of a peer with a wrong clock are refused, its connection stays', () 
   assert.notEqual(rig.gossip([entry()], rig.nowS - 899), null);
 });
 
-test('a wrong clock is no fault if the host speaks for itself', () => {
+test('clock skew raises no DNS warning for a peer that publishes signed records', () => {
   const rig = new NamesRig();
   rig.names.speaksForItself = () => true;
   assert.equal(rig.gossip([entry()], rig.nowS + 31_536_000), null);
   assert.deepEqual([rig.warnings, rig.names.clockSkewS(rig.nowMs)], [[], null]);
 });
 
-test('names of another domain cause a warning and are kept unchanged', () => {
+test('DNS names from a different domain are stored unchanged and raise a warning', () => {
   const rig = new NamesRig();
   rig.gossip([entry({ hostname: 'web.other.local.' }), entry()]);
   assert.deepEqual(rig.warnings, ['other-domain']);
@@ -351,7 +354,7 @@ test('names of another domain cause a warning and are kept unchanged', () => {
   assert.equal(rig.names.counters['names-other-domain'], 1, 'told when it is new');
 });
 
-test('one peer cannot fill the table, and tombstones make room for live entries', () => {
+test('DNS entries are limited per peer, and tombstones are evicted to make room for live entries', () => {
   const rig = new NamesRig();
   const many = Array.from({ length: MAX_ENTRIES_PER_PEER + 5 }, (_, i) =>
     entry({ hostname: `h${i}.weave.local.`, tombstone: i < 100 ? rig.nowS : 0 }),
@@ -368,7 +371,7 @@ test('one peer cannot fill the table, and tombstones make room for live entries'
   rig.names.register('mine.weave.local.', 'c1', parseAddress('10.0.0.1'));
 });
 
-test('hostile peers keep no workload here from getting a name, and fill no memory', () => {
+test('hostile peers cannot exceed the DNS table limit or block local registrations', () => {
   const table = new NameTable(US);
   const deep = 'a.'.repeat(100);
   for (let peer = 0; peer * MAX_ENTRIES_PER_PEER < MAX_ENTRIES; peer++) {
@@ -390,7 +393,7 @@ test('hostile peers keep no workload here from getting a name, and fill no memor
   assert.equal(table.merge([own]).refused, 0);
 });
 
-test('too many names on one host are refused with a reason', () => {
+test('registering more DNS names than the per-host limit fails with names-full', () => {
   const rig = new NamesRig();
   const add = (i: number) =>
     rig.names.register(`h${i}.weave.local.`, 'c1', parseAddress('10.0.0.1'));
@@ -400,7 +403,7 @@ test('too many names on one host are refused with a reason', () => {
   add(MAX_ENTRIES_PER_PEER);
 });
 
-test('the indexes of subdomains and reverse names contain live entries only', () => {
+test('the subdomain and reverse DNS indexes contain only live entries', () => {
   const rig = new NamesRig();
   const { table } = rig.names;
   rig.names.register('a.b.weave.local.', 'c1', parseAddress('10.32.0.1'));
@@ -417,26 +420,26 @@ test('the indexes of subdomains and reverse names contain live entries only', ()
   assert.ok(rig.all().every(({ origin }) => origin === US));
 });
 
-test('removing a name does not look at all the others', () => {
+test('removing a DNS name does not scan the whole table', () => {
   const { names } = new NamesRig();
   for (let i = 0; i < 9_000; i++) {
     const record = { type: 'A', data: `10.32.${i >> 8}.${i & 255}` } as const;
     names.register(`n${i}.weave.local.`, `c${i}`, record);
   }
-  let looked = 0;
+  let scans = 0;
   const { entriesOf } = names.table;
   names.table.entriesOf = (origin) => {
-    looked++;
+    scans++;
     return entriesOf.call(names.table, origin);
   };
   assert.equal(names.remove({ containerId: 'c17' })[0]?.hostname, 'n17.weave.local.');
   assert.equal(names.remove({ hostname: 'N18.weave.local.' })[0]?.containerId, 'c18');
   assert.equal(names.remove({ hostname: 'n19.weave.local.', containerId: 'c20' }).length, 0);
-  assert.equal(looked, 0);
+  assert.equal(scans, 0);
   assert.equal(names.own().length, 8_998);
 });
 
-test('a few new names are sent at once; of many, neighbours are asked first what they lack', () => {
+test('a large DNS update is marked as bulk, but a small one is not', () => {
   const names = Array.from({ length: 100 }, (_, i) => entry({ containerId: `c${i}` }));
   const news = [names.slice(0, 3), names].map((entries) => new NamesNews(entries, 0).isBulk);
   assert.deepEqual(news, [false, true]);

@@ -1,11 +1,11 @@
-/** Who is served: strangers, floods, errors, and the memory of limits. */
+/** Tests DNS access control, per-client rate limits, and health tracking of upstream resolvers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { QueryLimits } from '../../../dns/query-limits.js';
 import { Upstreams } from '../../../dns/upstreams.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 
-test('a client that floods is limited, and others are served', () => {
+test('a client that floods the DNS server is rate-limited without affecting other clients', () => {
   const limits = new QueryLimits(() => true);
   const served = (nowMs: number): number =>
     Array.from({ length: 20_000 }, () => limits.admit('a', nowMs)).filter((one) => one === 'serve')
@@ -14,7 +14,7 @@ test('a client that floods is limited, and others are served', () => {
   assert.equal(limits.admit('b', 1500), 'serve');
 });
 
-test('after a change of networks, strangers are served at once, others until all is read', () => {
+test('a newly allowed DNS client is served immediately, and a disallowed one until the cache is cleared', () => {
   let isServed = false;
   const limits = new QueryLimits(() => isServed);
   assert.equal(limits.admit('a', 0), 'stranger');
@@ -26,14 +26,14 @@ test('after a change of networks, strangers are served at once, others until all
   assert.equal(limits.admit('a', 0), 'stranger');
 });
 
-test('errors for one client: twenty at once, then ten a second', () => {
+test('DNS error responses are limited to 10 per second per client, with a burst of 20', () => {
   const limits = new QueryLimits(() => true);
-  const told = (nowMs: number): number =>
+  const allowedErrors = (nowMs: number): number =>
     Array.from({ length: 100 }, () => limits.mayTellError('a', nowMs)).filter(Boolean).length;
-  assert.deepEqual([told(1000), told(1000), told(2000)], [20, 0, 10]);
+  assert.deepEqual([allowedErrors(1000), allowedErrors(1000), allowedErrors(2000)], [20, 0, 10]);
 });
 
-test('when too many clients are remembered, all counts start from zero', () => {
+test('access is checked once for each of 10,000 distinct DNS clients', () => {
   let asked = 0;
   const limits = new QueryLimits(() => {
     asked++;
@@ -55,7 +55,7 @@ function upstreamsWith(...addresses: string[]) {
   return { upstreams, loops, probed };
 }
 
-test('resolvers that failed come last for a while, and are reported if they stay silent', () => {
+test('a failed upstream resolver is temporarily tried last, and is reported after repeated failures', () => {
   const { upstreams } = upstreamsWith('a', 'b', 'c', 'a');
   upstreams.noteSlow('b', 1000);
   assert.deepEqual(upstreams.order(1000), ['a', 'c', 'b']);
@@ -70,28 +70,29 @@ test('resolvers that failed come last for a while, and are reported if they stay
   assert.deepEqual([upstreams.order(50_000), upstreams.silent], [['a', 'b', 'c'], []]);
 });
 
-test('a resolver is a loop if a probe comes back and nobody else answers it', () => {
+test('an upstream resolver is marked as a loop if the probe query comes back and gets no answer', () => {
   const { upstreams, loops, probed } = upstreamsWith('a', 'b', 'c');
   const [a, b, c] = upstreams.dueProbes(0);
   assert.ok(a !== undefined && b !== undefined && c !== undefined);
-  // `invalid` and the like never leave a systemd-resolved or unbound.
+  // systemd-resolved and unbound never forward special-use names such as `.invalid`.
   assert.match(a.name, /^[0-9a-f]{16}\.weave-loop-probe\.example\.com\.$/);
   assert.equal(upstreams.noteQuery('www.example.'), false);
   assert.equal(upstreams.noteQuery(`0011223344556677.${a.name.slice(17)}`), false);
   for (const { name } of [b, b, c]) assert.equal(upstreams.noteQuery(name), true);
   upstreams.noteProbeEnd(a, false);
   upstreams.noteProbeEnd(b, false);
-  // This one asks several servers at once, of which we are only one.
+  // Resolver c forwards to several servers in parallel, and another one answered, so it is not a
+  // loop.
   upstreams.noteProbeEnd(c, true);
   assert.deepEqual([loops, upstreams.loops, upstreams.addresses], [['b'], ['b'], ['a', 'c']]);
-  // What is known of a server stays when the file is written again.
+  // The state of a resolver is kept when resolv.conf is rewritten.
   upstreams.set(['b', 'd']);
   assert.deepEqual([upstreams.addresses, probed(1000)], [['d'], ['d']]);
   upstreams.set(['d']);
   assert.deepEqual(upstreams.loops, []);
 });
 
-test('a resolver whose configuration changes is found out, in both directions', () => {
+test('a DNS forwarding loop is detected when it appears and cleared when it is fixed', () => {
   const { upstreams, probed } = upstreamsWith('127.0.0.53');
   const probe = (nowMs: number, comesBack: boolean): void => {
     const [sent] = upstreams.dueProbes(nowMs);

@@ -1,18 +1,18 @@
-/** The fuzz runner's inputs: repeatable from their number, and bounded. */
+/** Tests that fuzz inputs are reproducible from their seed number and bounded in size. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { MAX_INPUT_BYTES, Mutator } from '../../fuzz/mutator.js';
 
 const seeds = [Buffer.from('a first seed of some length'), Buffer.from('and another')];
 
-test('a seed number gives the same input whatever ran before it', () => {
+test('the fuzz mutator produces the same input for a seed number regardless of earlier calls', () => {
   const one = new Mutator(seeds);
   const other = new Mutator(seeds);
   for (let seed = 0; seed < 500; seed += 1) one.make(seed);
   for (const seed of [7, 123, 499]) assert.deepEqual(one.make(seed), other.make(seed));
 });
 
-test('inputs differ and stay within the limit, also from seeds at the limit', () => {
+test('fuzz inputs are varied and never exceed the size limit', () => {
   const mutator = new Mutator([new Uint8Array(MAX_INPUT_BYTES), ...seeds]);
   const distinct = new Set<string>();
   for (let seed = 0; seed < 2000; seed += 1) {

@@ -1,4 +1,7 @@
-/** A short run of all fuzz targets: seeds as they are, then mutated. `npm run fuzz` runs a million. */
+/**
+ * Runs every fuzz target briefly, first on its seeds and then on mutated inputs. `npm run fuzz`
+ * runs a million inputs.
+ */
 import { test } from 'node:test';
 import { loadTargets } from '../../fuzz/load-targets.js';
 import { Mutator } from '../../fuzz/mutator.js';
@@ -7,7 +10,7 @@ import { searchSize } from '../../support/thoroughness.js';
 const INPUTS = searchSize(300, 20_000);
 
 for (const { name, seeds, run } of await loadTargets()) {
-  test(`${name} survives damaged input`, () => {
+  test(`the fuzz target ${name} handles mutated input without crashing`, () => {
     for (const seed of seeds) run(seed.slice());
     const mutator = new Mutator(seeds);
     for (let number = 1; number <= INPUTS; number++) {

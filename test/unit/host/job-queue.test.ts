@@ -1,9 +1,9 @@
-/** Jobs keep their order, survive failures of others, and are limited in number. */
+/** Tests that the job queue preserves order, isolates failures and limits its length. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { JobQueue } from '../../../host/job-queue.js';
 
-test('jobs run one at a time and in order, even if some fail', async () => {
+test('queued jobs run one at a time and in order, even if some fail', async () => {
   const queue = new JobQueue(10);
   const seen: string[] = [];
   const job = (name: string, fails = false) =>
@@ -20,7 +20,7 @@ test('jobs run one at a time and in order, even if some fail', async () => {
   assert.deepEqual(seen, order);
 });
 
-test('jobs beyond the limit are refused until others have finished', async () => {
+test('a full job queue rejects new jobs until earlier ones finish', async () => {
   const queue = new JobQueue(2);
   const first = [queue.run(async () => 1), queue.run(async () => 2)];
   const refused = (): Promise<number> => queue.run(async () => 3);
@@ -29,7 +29,7 @@ test('jobs beyond the limit are refused until others have finished', async () =>
   assert.equal(await refused(), 3);
 });
 
-test('no two jobs run in the same turn of the event loop', async () => {
+test('the job queue yields to the event loop between jobs', async () => {
   const queue = new JobQueue(50);
   let turn = 0;
   const jobs = Array.from({ length: 50 }, () => queue.run(async () => turn));

@@ -1,4 +1,6 @@
-/** Replays a recorded sequence of events on our allocators, one peer at a time. */
+/**
+ * Replays events recorded from Weave Net 2 on v3 allocators, and compares the results step by step.
+ */
 import assert from 'node:assert/strict';
 import { formatCidr, formatIpv4, type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer-name.js';
@@ -52,15 +54,18 @@ export interface ScenarioText {
 
 interface Host {
   readonly allocator: Allocator;
-  /** Decides when the addresses of a workload are released; in the original the allocator does. */
+  /**
+   * Decides when a workload's addresses are released. In Weave Net 2 the allocator does this
+   * itself.
+   */
   readonly book: WorkloadBook;
   readonly dead: Set<string>;
-  /** Requests under way, by id, as the record names them. */
+  /** Descriptions of pending requests, as written in the recording, keyed by request ID. */
   readonly ops: Map<number, string>;
   unreachable: boolean;
 }
 
-function obey({ allocator, book }: Host, nowMs: number): void {
+function applyRegistryActions({ allocator, book }: Host, nowMs: number): void {
   for (let action = book.pollAction(); action !== null; action = book.pollAction()) {
     if (action.type === 'ended') allocator.cancelOf(action.id, nowMs);
     if (action.type === 'release-addresses') allocator.workloadGone(action.id, nowMs);
@@ -74,7 +79,7 @@ export class Replay {
   #unreachable: readonly string[] = [];
   #nowMs = 1000;
 
-  /** @returns what is different from the record; empty: nothing */
+  /** Runs one recorded step and returns the differences from the recording. */
   step(step: StepText): string[] {
     const text = (key: string): string => step[key] as string;
     for (const message of step.sent ?? []) this.#messages.set(message.id, message);
@@ -164,7 +169,7 @@ export class Replay {
     const now = this.#nowMs;
     switch (step.event) {
       case 'allocate': {
-        // Nobody calls the allocator for a client that has gone already.
+        // The allocator is never called for a client that has already disconnected.
         if (step['client_gone'] === true) return undefined;
         const subnet = parseCidr(text('subnet'));
         const watched = step['is_container'] as boolean;
@@ -199,7 +204,7 @@ export class Replay {
         this.#nowMs += 1000 * ((step['clock_advanced_s'] as number) || 0);
         this.#nowMs = Math.max(this.#nowMs, allocator.nextTimeout()?.atMs ?? 0);
         host.book.handleInterfaces(new Set(), this.#nowMs);
-        obey(host, this.#nowMs);
+        applyRegistryActions(host, this.#nowMs);
         allocator.handleTimeout(this.#nowMs);
         return undefined;
       case 'receive':
@@ -215,7 +220,7 @@ export class Replay {
         if (kind === 'started') host.dead.delete(ident);
         else host.dead.add(ident);
         host.book.handleContainer({ kind, id: ident }, now);
-        obey(host, now);
+        applyRegistryActions(host, now);
         return undefined;
       }
       case 'prune_owned':
@@ -261,17 +266,18 @@ export class Replay {
 
   #compare(host: Host, step: StepText, failure: string | undefined): string[] {
     const { sent: all, completed, snapshot } = drain(host);
-    // To find out who is of our kind, peers are told our state; originals take it as an update.
+    // Ignore the state messages that are sent to detect v3 peers. Legacy peers treat them as ring
+    // updates.
     const isGreeting = (line: string): boolean =>
       step.event === 'tick' && /^[0-9a-f:]+ state/.test(line);
     const sent = all.filter((line) => !isGreeting(line));
     if (snapshot !== null) this.#stored.set(step.peer, snapshot);
     const { allocator } = host;
     const status = allocator.status(this.#nowMs);
-    const wrong: string[] = [];
+    const differences: string[] = [];
     const check = (what: string, actual: unknown, expected: unknown): void => {
       const [a, b] = [JSON.stringify(actual), JSON.stringify(expected)];
-      if (a !== b) wrong.push(`${what}: ${a} instead of ${b}`);
+      if (a !== b) differences.push(`${what}: ${a} instead of ${b}`);
     };
     check('error', failure, step['error']);
     check(
@@ -281,11 +287,11 @@ export class Replay {
         ? []
         : (step.completed ?? []).map(({ op, address, error }) => showResult(op, error ?? address)),
     );
-    // Several broadcasts of one action are one here.
+    // Ignore duplicates, because this allocator coalesces the broadcasts caused by one event.
     const distinct = (lines: readonly string[]): string[] => [...new Set(lines)].sort();
     check('sent', distinct(sent), distinct((step.sent ?? []).map(showSent)));
     const { after } = step;
-    if (after === undefined) return wrong;
+    if (after === undefined) return differences;
     const owned = allocator.list().map(({ ident, watched, cidrs }) => {
       return `${ident} ${watched} ${cidrs.map(formatCidr).join(' ')}`;
     });
@@ -305,7 +311,7 @@ export class Replay {
     check('allocates', status.pendingAllocates.length, after.pending_allocates);
     check('claims', status.pendingClaims.length, after.pending_claims);
     check('awaiting', status.vote !== null, after.awaiting_consensus);
-    return wrong;
+    return differences;
   }
 }
 
@@ -326,7 +332,7 @@ function errorOf(run: () => unknown): string | undefined {
 const showResult = (op: string, result: string | undefined): string =>
   result === undefined ? op : `${op}: ${result}`;
 
-/** Without what differs on purpose or by nature: clocks, order of values. */
+/** Formats gossip state for comparison, omitting timestamps and normalising the order of values. */
 function showState(state: StateText): string {
   const paxos = state.paxos?.map((entry) => ({
     ...entry,

@@ -1,4 +1,4 @@
-/** Whole allocators against recorded runs of the original, event by event. */
+/** Compares the allocator, event by event, with runs recorded from Weave Net 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { loadVectors } from '../../support/vectors.js';
@@ -8,7 +8,9 @@ const { scenarios } = loadVectors<{ scenarios: ScenarioText[] }>('ipam/allocator
 
 interface Deviation {
   readonly step: number;
-  /** What may differ, e.g. `completed`. Absent: all; nothing is compared from there on. */
+  /**
+   * The checks that may differ, such as `completed`. If omitted, the comparison stops at this step.
+   */
   readonly only?: readonly string[];
   readonly why: string;
 }
@@ -17,7 +19,7 @@ const PRIMED = 'a request for a ring completes at once, not at the next tick';
 const DROPPED = 'a nickname that nobody has any more is dropped at once';
 const KEPT = 'a conflict does not end the connection; it is shown and nothing is handed out';
 
-/** Where ours does something else on purpose. */
+/** Intentional differences from Weave Net 2, keyed by scenario name. */
 const DEVIATIONS: Readonly<Record<string, readonly Deviation[]>> = {
   'late joiner: its proposal is answered with the ring, then it asks for space': [
     { step: 6, why: 'a newcomer gets a half, not a quarter, after the first allocation' },
@@ -59,7 +61,7 @@ const DEVIATIONS: Readonly<Record<string, readonly Deviation[]>> = {
 };
 
 for (const { name, steps } of scenarios) {
-  test(name, () => {
+  test(`the allocator replays the Weave Net 2 scenario "${name}"`, () => {
     const replay = new Replay();
     const deviations = DEVIATIONS[name] ?? [];
     for (const [i, step] of steps.entries()) {

@@ -1,4 +1,7 @@
-/** What the original does wrong and we don't: docs/reference/ipam.md 20. */
+/**
+ * Tests the allocator, including fixes for the Weave Net 2 bugs listed in docs/reference/ipam.md
+ * section 20.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
@@ -11,7 +14,7 @@ import { adviceOf } from '../../support/ipam-advice.js';
 
 const SECOND = 1000;
 
-test('a claim that succeeded in advance keeps its address, also once there is a ring', () => {
+test('an address claimed before the ring exists stays reserved after the ring is created', () => {
   const rig = new IpamRig([1, 2], { init: { mode: 'consensus', peers: 2 } });
   assert.equal(rig.resultOf(1, rig.claim(1, 'c1', '10.0.0.1', true)), 'granted');
   rig.pass(20 * SECOND);
@@ -20,7 +23,7 @@ test('a claim that succeeded in advance keeps its address, also once there is a 
   assert.equal(rig.get(1).allocator.gauges().stranded, 0);
 });
 
-test('addresses found at the start are released when their workload is gone', () => {
+test('an address discovered at startup is released when its workload is removed', () => {
   const rig = new IpamRig([1]);
   const cidr = parseCidr('10.0.0.9/24');
   const peer = rig.add(1, null, [{ ident: 'c9', cidr, watched: true }]);
@@ -29,7 +32,7 @@ test('addresses found at the start are released when their workload is gone', ()
   assert.deepEqual(rig.addressesOf(1), []);
 });
 
-test('a further address without the flag does not keep the others from being released', () => {
+test('a workload that also has an unwatched address still releases all its addresses on removal', () => {
   const rig = new IpamRig([1]);
   rig.allocate(1, 'c1');
   const subnet = parseCidr('10.0.0.128/25');
@@ -39,7 +42,7 @@ test('a further address without the flag does not keep the others from being rel
   assert.deepEqual(rig.addressesOf(1), []);
 });
 
-test('a denial of a subnet does not fail a claim that waits for another peer', () => {
+test('a denied space request does not fail a claim that is waiting for a different peer', () => {
   const rig = new IpamRig([1, 2, 3]);
   const id = rig.claim(1, 'c1', '10.0.0.200');
   const range = { start: parseIpv4('10.0.0.0'), end: parseIpv4('10.0.0.0') + 256 };
@@ -51,21 +54,21 @@ test('a denial of a subnet does not fail a claim that waits for another peer', (
   assert.equal(rig.resultOf(1, id), 'granted');
 });
 
-test('unknown and empty unicasts are counted and do nothing', () => {
+test('unknown and empty IPAM unicasts are counted and ignored', () => {
   const { allocator, name } = new IpamRig([1]).get(1);
   allocator.onGossipUnicast(new Uint8Array(), name, 0);
   allocator.onGossipUnicast(Uint8Array.of(99, 1), name, 0);
   assert.equal(allocator.counters['ipam-unicasts-unknown'], 2);
 });
 
-test('a range may end at 255.255.255.255', () => {
+test('the allocation range may end at 255.255.255.255', () => {
   const rig = new IpamRig([1], { universe: '255.255.255.248/29' });
   const addresses = ['a', 'b', 'c', 'd', 'e', 'f'].map((ident) => rig.allocate(1, ident));
   assert.equal(addresses.at(-1), '255.255.255.254');
   assert.equal(rig.allocate(1, 'g'), null);
 });
 
-test('a cancelled request fails at once, also while a vote is awaited', () => {
+test('a cancelled allocation fails immediately, even while waiting for consensus', () => {
   const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 3 } });
   const { allocator } = rig.get(1);
   const request = { ident: 'c1', subnet: null, watched: true };
@@ -78,7 +81,7 @@ test('a cancelled request fails at once, also while a vote is awaited', () => {
   assert.equal(allocator.gauges().pendingAllocates, 0);
 });
 
-test('the result tells whether an address is new, so that it can be undone', () => {
+test('an allocation result reports whether the address was newly allocated', () => {
   const rig = new IpamRig([1]);
   const { allocator } = rig.get(1);
   const request = { ident: 'c1', subnet: null, watched: true };
@@ -91,12 +94,12 @@ test('the result tells whether an address is new, so that it can be undone', () 
   assert.deepEqual(fresh, [true, false]);
 });
 
-test('after a denial the next peer is asked at once, and each only once', () => {
+test('an allocation still succeeds when the first peers asked for space have none left', () => {
   const rig = new IpamRig([1, 2, 3, 4], { universe: '10.0.0.0/28' });
   for (const name of [2, 3]) {
     for (let i = 0; i < 4; i++) rig.allocate(name, `${name}-${i}`);
   }
-  // Peer 1 has not heard that the others have nothing left.
+  // Drop the gossip, so that peer 1 does not know that peers 2 and 3 are out of addresses.
   rig.sent.length = 0;
   for (let i = 0; i < 3; i++) assert.notEqual(rig.allocate(1, `1-${i}`), null);
   const { allocator } = rig.get(1);
@@ -106,7 +109,7 @@ test('after a denial the next peer is asked at once, and each only once', () => 
   assert.match(`${rig.resultOf(1, id)}`, /^10\.0\.0\./);
 });
 
-test('the first and the last address of a subnet alone are not given away', () => {
+test('a peer does not donate a range that contains only the network or broadcast address', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
   for (let i = 0; i < 3; i++) rig.allocate(2, `2-${i}`);
   for (let i = 0; i < 3; i++) rig.allocate(1, `1-${i}`);
@@ -116,7 +119,7 @@ test('the first and the last address of a subnet alone are not given away', () =
   assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.4 2']);
 });
 
-test('a newcomer gets a half of what is free', () => {
+test('a new peer receives half of the free addresses of the donor', () => {
   const rig = new IpamRig([1, 2], { init: { mode: 'seed', peers: [1] as never } });
   rig.allocate(1, 'c1');
   rig.allocate(2, 'd1');
@@ -124,7 +127,7 @@ test('a newcomer gets a half of what is free', () => {
   assert.deepEqual(rig.ringOf(2), ['10.0.0.0 1', '10.0.0.128 2']);
 });
 
-test('claims of addresses side by side cost one grant', () => {
+test('claims for adjacent addresses need only one range transfer', () => {
   const rig = new IpamRig([1, 2]);
   for (let last = 192; last < 200; last++) {
     const id = rig.claim(1, `c${last}`, `10.0.0.${last}`);
@@ -134,7 +137,7 @@ test('claims of addresses side by side cost one grant', () => {
   assert.equal(rig.ringOf(1).length, 4);
 });
 
-test('ring and holders are stored together', () => {
+test('the ring and the allocations are persisted together and restored after a restart', () => {
   const rig = new IpamRig([1]);
   rig.allocate(1, 'c1');
   const disk = rig.get(1).disk;
@@ -145,7 +148,7 @@ test('ring and holders are stored together', () => {
   assert.equal(again.allocator.gauges().localUsed, 1);
 });
 
-test('stored data of another name or range is left to the caller, not used', () => {
+test('persisted IPAM state for a different peer name or range is neither used nor overwritten', () => {
   const disk = new IpamRig([1]).get(1).disk;
   const start = (universe: string, name: number) => {
     const rig = new IpamRig([], { universe, init: { mode: 'observer' } });
@@ -156,7 +159,7 @@ test('stored data of another name or range is left to the caller, not used', () 
   assert.deepEqual(start('10.0.0.0/23', 1), [0, disk]);
 });
 
-test('a voter that restarts is the same voter and remembers its promise', () => {
+test('a Paxos voter keeps its identity and its promise across a restart', () => {
   const rig = new IpamRig([1, 2], { init: { mode: 'consensus', peers: 3 } });
   rig.allocate(1, 'c1');
   const [proposal] = rig.sent.splice(0);
@@ -173,14 +176,14 @@ test('a voter that restarts is the same voter and remembers its promise', () => 
   assert.equal(nodes, 2);
 });
 
-test('a request for a ring completes as soon as there is one', () => {
+test('a request to initialise the ring completes as soon as the ring exists', () => {
   const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 1 } });
   const id = rig.get(1).allocator.prime(rig.nowMs);
   rig.drain(rig.get(1));
   assert.equal(rig.resultOf(1, id), 'granted');
 });
 
-test('a released address goes to who waits for it', () => {
+test('a released address is given to a pending allocation', () => {
   const rig = new IpamRig([1], { universe: '10.0.0.0/30' });
   assert.equal(rig.allocate(1, 'a'), '10.0.0.1');
   rig.allocate(1, 'b');
@@ -190,7 +193,7 @@ test('a released address goes to who waits for it', () => {
   assert.equal(rig.resultOf(1, id), '10.0.0.1');
 });
 
-test('an allocation changes no version of the ring but now and then', () => {
+test('allocating many addresses increments the ring version only occasionally', () => {
   const rig = new IpamRig([1]);
   const version = (): number => rig.get(1).allocator.status(rig.nowMs).entries[0]?.version ?? -1;
   const before = version();
@@ -200,7 +203,7 @@ test('an allocation changes no version of the ring but now and then', () => {
   assert.ok(version() <= before + 3);
 });
 
-test('a claim in advance that the owner refuses is shown as a duplicate', () => {
+test('an optimistic claim that the range owner later denies is reported as a duplicate address', () => {
   const rig = new IpamRig([1, 2]);
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.128');
   rig.down.add(rig.get(2).name);
@@ -218,10 +221,10 @@ test('a claim in advance that the owner refuses is shown as a duplicate', () => 
   assert.equal(allocator.gauges().stranded, 0);
 });
 
-test('votes that nobody heard are told again within a second, without another proposal', () => {
+test('a lost Paxos proposal is retransmitted within one second', () => {
   const rig = new IpamRig([1, 2, 3], { init: { mode: 'consensus', peers: 3 } });
   assert.equal(rig.allocate(1, 'a'), null);
-  // Lost: the others were not in the mesh yet.
+  // Drop the proposal, as if the other peers had not joined the mesh yet.
   rig.sent.length = 0;
   rig.pass(200);
   assert.deepEqual(rig.ringOf(1), []);
@@ -230,7 +233,7 @@ test('votes that nobody heard are told again within a second, without another pr
   assert.ok(owners.has('1') && owners.size >= 2, [...owners].join());
 });
 
-test('who asks whether there is a ring is no voter: observers and owners of other ranges do', () => {
+test('a peer that only asks whether a ring exists is not counted as a voter', () => {
   const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 1 } });
   const { allocator } = rig.get(1);
   const question = { nowSeconds: 0n, nicknames: new Map(), paxos: [], ring: null, healing: null };
@@ -240,7 +243,7 @@ test('who asks whether there is a ring is no voter: observers and owners of othe
   assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1'], 'a vote of one is enough');
 });
 
-test('a container that dies while it waits for an address gets none later', () => {
+test('a pending allocation is cancelled when its container dies', () => {
   const rig = new IpamRig([1], { universe: '10.0.0.0/30' });
   rig.allocate(1, 'a');
   rig.allocate(1, 'b');
@@ -251,7 +254,7 @@ test('a container that dies while it waits for an address gets none later', () =
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.2']);
 });
 
-test('a fixed address outside of the range is refused on a second host, by name', () => {
+test('a static address outside the range is denied on a second host, with the current owner named', () => {
   const rig = new IpamRig([1, 2]);
   const first = rig.claim(1, 'c1', '10.9.9.9');
   rig.deliver();
@@ -267,14 +270,14 @@ test('a fixed address outside of the range is refused on a second host, by name'
       'address 10.9.9.9/24 already in use at 00:00:00:00:00:01(host1) by c1; ' +
       'detach it there first, or set the anycast option on both workloads to share it',
   });
-  // Released there, it can be had here.
+  // After the first host releases the address, the second host can claim it.
   rig.free(1, 'c1', '10.9.9.9');
   const third = rig.claim(2, 'c2', '10.9.9.9');
   rig.deliver();
   assert.equal(rig.resultOf(2, third), 'granted');
 });
 
-test('of two hosts that want the same fixed address at once one gets it', () => {
+test('only one host wins when several claim the same static address concurrently', () => {
   const rig = new IpamRig([1, 2, 3]);
   const ids = [1, 2, 3].map((name) => rig.claim(name, `c${name}`, '10.9.9.9'));
   rig.deliver();
@@ -282,7 +285,7 @@ test('of two hosts that want the same fixed address at once one gets it', () => 
   assert.deepEqual(results, ['granted', 'ipam-address-in-use', 'ipam-address-in-use']);
 });
 
-test('a fixed address is refused if a host that is silent now has said that it uses it', () => {
+test('a static address is denied if an unresponsive host previously reported using it', () => {
   const rig = new IpamRig([1]);
   rig.add(2, null, [{ ident: 'theirs', cidr: parseCidr('10.9.9.9/24'), watched: true }]);
   rig.introduce();
@@ -292,7 +295,7 @@ test('a fixed address is refused if a host that is silent now has said that it u
   assert.equal(rig.resultOf(1, id), 'ipam-address-in-use');
 });
 
-test('fixed addresses attached while apart are shown when the hosts meet', () => {
+test('a static address claimed on both sides of a partition is reported as a duplicate after it heals', () => {
   const rig = new IpamRig([1, 2]);
   rig.down.add(rig.get(2).name);
   rig.introduce();
@@ -322,7 +325,7 @@ test('fixed addresses attached while apart are shown when the hosts meet', () =>
   assert.equal(rig.get(1).allocator.status(rig.nowMs).summary, 'ready');
 });
 
-test('who still waits for a fixed address when the hosts meet does not get it, too', () => {
+test('a pending claim for a static address fails if a healed partition reveals another owner', () => {
   const rig = new IpamRig([1, 2]);
   rig.down.add(rig.get(2).name);
   rig.introduce();
@@ -343,7 +346,7 @@ test('who still waits for a fixed address when the hosts meet does not get it, t
   }
 });
 
-test('an address for anycast is used on two hosts, and nobody complains', () => {
+test('two hosts can share an anycast address without a conflict warning', () => {
   const rig = new IpamRig([1, 2]);
   const cidr = { address: parseIpv4('10.9.9.9'), prefixLength: 24 };
   const claim = (name: number, ident: string, address = cidr): string | null => {
@@ -367,7 +370,7 @@ test('an address for anycast is used on two hosts, and nobody complains', () => 
   for (const name of [1, 2]) assert.deepEqual(adviceOf(rig.get(name).allocator, rig.nowMs), []);
 });
 
-test('an address that a stranger uses is left out for a while, and shown', () => {
+test('an address used by an unmanaged device is reported and temporarily excluded from allocation', () => {
   const rig = new IpamRig([1]);
   const { allocator } = rig.get(1);
   const mac = 0x0a0b0c0d0e0f as Mac;
@@ -379,7 +382,7 @@ test('an address that a stranger uses is left out for a while, and shown', () =>
     /10\.0\.0\.1 is excluded from allocation: .* MAC 0a:0b:0c:0d:0e:0f is using it/,
   );
   assert.equal(allocator.status(rig.nowMs).conflict, null);
-  // One that was handed out already is a conflict.
+  // If the address has already been allocated, it is reported as a conflict.
   assert.ok(allocator.noteStranger({ address: parseIpv4('10.0.0.2'), mac }, rig.nowMs));
   const { conflict, duplicates } = allocator.status(rig.nowMs);
   assert.equal(conflict, 'addresses conflict with an unknown host: 10.0.0.2 in use twice');
@@ -387,16 +390,16 @@ test('an address that a stranger uses is left out for a while, and shown', () =>
   rig.pass(11 * 60_000);
   assert.deepEqual(adviceOf(allocator, rig.nowMs), []);
   assert.equal(rig.allocate(1, 'b'), '10.0.0.1');
-  // Somebody who answers for everything is not believed.
-  let believed = 0;
+  // The number of exclusions is capped, in case a device answers ARP requests for every address.
+  let accepted = 0;
   for (let i = 0; i < 2 * MAX_STRANGERS; i++) {
     const address = (parseIpv4('10.1.0.0') + i) as Ipv4;
-    if (allocator.noteStranger({ address, mac }, rig.nowMs)) believed++;
+    if (allocator.noteStranger({ address, mac }, rig.nowMs)) accepted++;
   }
-  assert.equal(believed, MAX_STRANGERS);
+  assert.equal(accepted, MAX_STRANGERS);
 });
 
-test('a waiting claim does not get an address that a host met meanwhile uses', () => {
+test('a pending claim fails if a newly connected peer is using the address', () => {
   const rig = new IpamRig([1]);
   rig.add(2, null, [{ ident: 'theirs', cidr: parseCidr('10.0.0.9/24'), watched: true }]);
   const owner = rig.get(1);

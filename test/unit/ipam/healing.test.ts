@@ -1,4 +1,7 @@
-/** Conflicts, dead peers, peers that come back: what the original leaves to people. */
+/**
+ * Tests automatic IPAM recovery from conflicts, dead peers and returning peers. Weave Net 2 needs
+ * manual intervention for these.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
@@ -17,8 +20,11 @@ import { adviceOf } from '../../support/ipam-advice.js';
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
 
-/** Both believe to own the upper half and use it: 2 was taken over while it was away. */
-function takenOverInAbsence(originals: readonly number[] = []): IpamRig {
+/**
+ * Creates two peers that both own and use the upper half of the range, because peer 1 took over
+ * peer 2's range while peer 2 was unreachable.
+ */
+function takeOverWhileUnreachable(originals: readonly number[] = []): IpamRig {
   const rig = new IpamRig([1, 2], { originals });
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.128');
   rig.allocate(2, 'd2');
@@ -29,7 +35,8 @@ function takenOverInAbsence(originals: readonly number[] = []): IpamRig {
   rig.drain(rig.get(1));
   rig.sent.length = 0;
   assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.128 1']);
-  // The first of its addresses goes to somebody else, once nobody waits for its answer.
+  // Peer 1 claims an address that peer 2 is using. The claim succeeds once the wait for peer 2
+  // times out.
   const id = rig.claim(1, 'c1', '10.0.0.128');
   rig.pass(15 * SECOND, false);
   rig.sent.length = 0;
@@ -39,15 +46,15 @@ function takenOverInAbsence(originals: readonly number[] = []): IpamRig {
 }
 
 for (const originals of [[], [1]]) {
-  const by = originals.length > 0 ? 'by an original ' : '';
-  test(`a peer that was taken over ${by}gives up the range and claims what it uses`, () => {
-    const rig = takenOverInAbsence(originals);
+  const by = originals.length > 0 ? 'by a legacy peer ' : '';
+  test(`a peer whose range was taken over ${by}gives it up and reclaims the addresses it is using`, () => {
+    const rig = takeOverWhileUnreachable(originals);
     rig.gossip();
     rig.pass(20 * SECOND);
     const { allocator } = rig.get(2);
     assert.equal(allocator.gauges().conflicts, 0);
     assert.deepEqual(rig.ringOf(2), rig.ringOf(1));
-    // One of its two addresses is given back to it, the other one is in use twice, and says so.
+    // One of its two addresses is returned to it. The other is reported as a duplicate.
     const { stranded, duplicates } = allocator.status(rig.nowMs);
     assert.deepEqual(
       stranded.map(({ ident }) => ident),
@@ -61,7 +68,7 @@ for (const originals of [[], [1]]) {
   });
 }
 
-test('a part that an original says to own is kept, shown, and not handed out', () => {
+test('a range that a legacy peer also claims is kept, reported and excluded from allocation', () => {
   const rig = new IpamRig([1, 2], { originals: [1] });
   rig.gossip();
   rig.claim(2, 'd1', '10.0.0.200');
@@ -88,7 +95,7 @@ test('a part that an original says to own is kept, shown, and not handed out', (
   assert.equal(allocator.counters['ipam-conflicts-quarantined'], 1);
 });
 
-test('a ring of another range is refused with the reason, the connection stays', () => {
+test('a ring for a different allocation range is rejected without closing the connection', () => {
   const left = new IpamRig([1]);
   const wide = new IpamRig([2], { universe: '10.0.0.0/23' });
   const [other] = wide.get(2).allocator.completeState().encode();
@@ -100,7 +107,7 @@ test('a ring of another range is refused with the reason, the connection stays',
   assert.deepEqual(left.ringOf(1), ['10.0.0.0 1']);
 });
 
-test('ranges of the last version that there is can be taken over, too', () => {
+test('a range with the maximum version number can still be taken over', () => {
   const rig = new IpamRig([1, 2, 3]);
   const state = decodeState([...rig.get(1).allocator.completeState().encode()][0] as Uint8Array);
   const { ring } = state;
@@ -127,7 +134,7 @@ test('ranges of the last version that there is can be taken over, too', () => {
   }
 });
 
-test('a ring of the largest size is not divided any further', () => {
+test('a ring with the maximum number of entries is not split further', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
   const state = decodeState([...allocator.completeState().encode()][0] as Uint8Array);
@@ -148,7 +155,7 @@ test('a ring of the largest size is not divided any further', () => {
   assert.equal(decodeState(own as Uint8Array).ring?.entries.length, MAX_RING_ENTRIES);
 });
 
-test('the ranges of a peer that can be seen are not taken over, whoever asks', () => {
+test('the ranges of a reachable peer cannot be taken over, even with force', () => {
   const rig = new IpamRig([1, 2]);
   const { allocator } = rig.get(1);
   const ids = [
@@ -159,7 +166,7 @@ test('the ranges of a peer that can be seen are not taken over, whoever asks', (
   for (const id of ids) assert.equal(rig.resultOf(1, id), 'ipam-take-over-refused');
 });
 
-test('of two hosts that take over the same peer one does it, the other one is told', () => {
+test('only one of two concurrent takeovers of the same peer succeeds', () => {
   const rig = new IpamRig([1, 2, 3, 4]);
   rig.gossip();
   rig.down.add(rig.get(4).name);
@@ -178,7 +185,7 @@ test('of two hosts that take over the same peer one does it, the other one is to
   assert.ok(!rig.ringOf(1).some((line) => line.endsWith(' 4')));
 });
 
-test('a host that dies while it takes over keeps others from that for half a minute', () => {
+test('a host that dies during a takeover blocks other takeovers for 30 seconds', () => {
   const rig = new IpamRig([1, 2, 3, 4]);
   rig.gossip();
   rig.down.add(rig.get(4).name);
@@ -204,7 +211,7 @@ test('a host that dies while it takes over keeps others from that for half a min
   assert.deepEqual(outcomes, ['ipam-take-over-refused', 'granted']);
 });
 
-test('an original that keeps an address which is in use here is asked for it once a minute', () => {
+test('a legacy peer that owns an address in use locally is asked for it once a minute', () => {
   const rig = new IpamRig([1, 2], { originals: [1] });
   assert.equal(rig.allocate(1, 'theirs'), '10.0.0.1');
   rig.gossip();
@@ -216,7 +223,7 @@ test('an original that keeps an address which is in use here is asked for it onc
   assert.equal(rig.sent.filter(({ from, to }) => from === 2 && to === 1).length, 5);
 });
 
-test('a member that has missed a take-over does not stand up for the dead one', () => {
+test('a peer that missed a takeover does not restore the ranges of the dead peer', () => {
   const rig = new IpamRig([1, 2, 3, 4], { keys: new HostKeys() });
   rig.gossip();
   rig.pass(MINUTE);
@@ -236,7 +243,7 @@ test('a member that has missed a take-over does not stand up for the dead one', 
   for (const name of [1, 2, 3]) assert.deepEqual(rig.ringOf(name), ring, `at host${name}`);
 });
 
-test('who comes back after a take-over need not wait until everybody has forgotten it', () => {
+test('a peer that returns after its ranges were taken over can allocate again within seconds', () => {
   const rig = new IpamRig([1, 2, 3]);
   assert.ok(rig.allocate(3, 'before') !== null);
   rig.gossip();
@@ -260,7 +267,7 @@ test('who comes back after a take-over need not wait until everybody has forgott
   assert.notEqual(rig.resultOf(3, id), null);
 });
 
-test('an ambiguous nickname is refused, an unknown one owns nothing', () => {
+test('taking over an unknown peer succeeds and transfers no addresses', () => {
   const rig = new IpamRig([1, 2]);
   const { allocator } = rig.get(1);
   const id = allocator.takeOver('nobody', { force: false, isDeleted: true }, rig.nowMs);
@@ -272,7 +279,7 @@ test('an ambiguous nickname is refused, an unknown one owns nothing', () => {
   });
 });
 
-test('unreachable owners are shown with how long and how much', () => {
+test('IPAM status shows how long a range owner has been unreachable and how many addresses it owns', () => {
   const rig = new IpamRig([1, 2, 3, 4]);
   rig.gossip();
   rig.down.add(rig.get(2).name);
@@ -285,7 +292,7 @@ test('unreachable owners are shown with how long and how much', () => {
   assert.match(adviceOf(allocator, rig.nowMs).join(), /owns 64 addresses \(25\.0 %.*for 12 min/);
 });
 
-test('by itself: a majority takes over after the time, the lost peer stops before', () => {
+test('the majority automatically reclaims the ranges of an unreachable peer after the timeout', () => {
   const rig = new IpamRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE });
   rig.gossip();
   rig.pass(3 * MINUTE);
@@ -297,7 +304,7 @@ test('by itself: a majority takes over after the time, the lost peer stops befor
   assert.deepEqual(rig.ringOf(1), rig.ringOf(2));
 });
 
-test('by itself: a peer cut off from a majority hands out nothing, and says why', () => {
+test('with automatic reclaim enabled, a peer cut off from the majority pauses allocation and reports why', () => {
   const rig = new IpamRig([1, 2, 3], { reclaimAfterMs: 5 * MINUTE });
   rig.gossip();
   rig.pass(3 * MINUTE);
@@ -317,7 +324,7 @@ test('by itself: a peer cut off from a majority hands out nothing, and says why'
   assert.equal(rig.addressesOf(3).length, 2);
 });
 
-test('a restarted peer asks first, but not for ever', () => {
+test('a restarted peer waits a limited time for other peers before allocating', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();
   rig.down.add(rig.get(1).name);
@@ -327,7 +334,7 @@ test('a restarted peer asks first, but not for ever', () => {
   assert.deepEqual(rig.addressesOf(2), ['10.0.0.128']);
 });
 
-test('exhaustion says how many addresses are where', () => {
+test('the address exhaustion warning reports local and remote address counts', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
   for (let i = 0; i < 3; i++) rig.allocate(1, `c${i}`);
   rig.gossip();
@@ -341,7 +348,7 @@ test('exhaustion says how many addresses are where', () => {
   );
 });
 
-test('who leaves for good gives its ranges to a peer that is there', () => {
+test('a peer that leaves permanently transfers its ranges to a reachable peer', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();
   const { allocator } = rig.get(2);
@@ -352,7 +359,7 @@ test('who leaves for good gives its ranges to a peer that is there', () => {
   assert.equal(rig.allocate(2, 'd1'), 'ipam-leaving');
 });
 
-test('two hosts with one name: nothing is handed out, the reason is said, and then it goes on', () => {
+test('allocation is paused with a warning while another host has the same peer name', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();
   const { allocator, name } = rig.get(2);
@@ -361,7 +368,7 @@ test('two hosts with one name: nothing is handed out, the reason is said, and th
   assert.equal(allocator.status(rig.nowMs).held, 'cloned');
   assert.match(adviceOf(allocator, rig.nowMs).join(), /another host may have the same peer name/);
   assert.equal(rig.allocate(2, 'c1'), null);
-  // Nor is anything given to others; what they have themselves they hand out.
+  // The other peer continues to allocate from its own range.
   assert.equal(rig.allocate(1, 'c1'), '10.0.0.1');
   rig.cloned.delete(name);
   rig.pass(20 * SECOND);
@@ -369,14 +376,14 @@ test('two hosts with one name: nothing is handed out, the reason is said, and th
   assert.deepEqual(rig.addressesOf(2), ['10.0.0.128']);
 });
 
-test('a peer with an old disk learns what it gave away from whoever knows it', () => {
+test('a peer restored from stale state learns from a third peer which ranges it gave away', () => {
   const rig = new IpamRig([1, 2, 3]);
   rig.gossip();
   const old = rig.get(1).disk;
   rig.claim(2, 'd1', '10.0.0.9');
   rig.deliver();
   assert.deepEqual(rig.addressesOf(2), ['10.0.0.9']);
-  // The present owner is away, and no gossip has come yet.
+  // The current owner is unreachable, and no gossip has arrived yet.
   rig.down.add(rig.get(2).name);
   rig.pass(SECOND);
   rig.add(1, old);
@@ -389,8 +396,8 @@ test('a peer with an old disk learns what it gave away from whoever knows it', (
   assert.notEqual(rig.allocate(1, 'c2'), null);
 });
 
-test('an address in use twice goes to the other user at once when it is released here', () => {
-  const rig = takenOverInAbsence();
+test('releasing a duplicate address immediately transfers it to the other peer that uses it', () => {
+  const rig = takeOverWhileUnreachable();
   rig.gossip();
   rig.pass(20 * SECOND);
   assert.equal(rig.get(1).allocator.status(rig.nowMs).duplicates.length, 1);
@@ -402,7 +409,7 @@ test('an address in use twice goes to the other user at once when it is released
   }
 });
 
-test('what a peer uses that leaves is not handed out before it is gone', () => {
+test('addresses used by a departing peer are not reallocated until it has disconnected', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/29' });
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.4');
   const { allocator, name } = rig.get(2);
@@ -421,7 +428,7 @@ test('what a peer uses that leaves is not handed out before it is gone', () => {
   assert.equal(rig.resultOf(1, late), '10.0.0.4');
 });
 
-test('an original that takes the place of ours gets no message that it would hang on', () => {
+test('a peer downgraded to Weave Net 2 is not sent v3 IPAM messages', () => {
   const originals: number[] = [];
   const rig = new IpamRig([1, 2, 3], { originals });
   rig.gossip();
@@ -429,7 +436,7 @@ test('an original that takes the place of ours gets no message that it would han
   rig.pass(10 * SECOND);
   originals.push(2);
   rig.down.clear();
-  // `asOriginal` of the rig refuses such a message.
+  // The fixture throws if a legacy peer receives a v3 message.
   rig.add(2, rig.get(2).disk);
   rig.introduce();
   rig.gossip();
@@ -437,7 +444,7 @@ test('an original that takes the place of ours gets no message that it would han
   assert.notEqual(rig.allocate(1, 'c1'), undefined);
 });
 
-test('an owner that somebody has invented makes room for the one that says to own the range', () => {
+test('a range assigned to a forged peer is returned when its real owner reconnects', () => {
   const rig = new IpamRig([1, 2, 3]);
   rig.pass(20_000);
   const before = rig.ringOf(2);

@@ -1,4 +1,6 @@
-/** `weave rmpeer`, and the advice to use it: never for a peer that may live. */
+/**
+ * Tests that `weave rmpeer` is neither suggested nor allowed for a peer that may still be alive.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { IpamFailure } from '../../../ipam/interfaces.js';
@@ -8,13 +10,13 @@ import { adviceOf } from '../../support/ipam-advice.js';
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
 
-/** All of these lose sight of the others. */
-function lose(rig: IpamRig, ...names: number[]): void {
+/** Makes the given peers unreachable. */
+function disconnect(rig: IpamRig, ...names: number[]): void {
   for (const name of names) rig.down.add(rig.get(name).name);
   rig.introduce();
 }
 
-/** @returns why it was refused; null: it was done */
+/** Runs rmpeer on peer `by`. Returns the error message, or null on success. */
 function remove(rig: IpamRig, by: number, peer: string, force = false): string | null {
   const { allocator, results } = rig.get(by);
   const id = allocator.takeOver(peer, { force }, rig.nowMs);
@@ -28,10 +30,10 @@ function remove(rig: IpamRig, by: number, peer: string, force = false): string |
 const adviceFor = (rig: IpamRig, name: number): string =>
   adviceOf(rig.get(name).allocator, rig.nowMs).join('\n');
 
-test('who reaches nobody is told to look here, and removes nobody', () => {
+test('a host that reaches no peers is advised to check its own network, and rmpeer requires --force', () => {
   const rig = new IpamRig([1, 2]);
   rig.gossip();
-  lose(rig, 2);
+  disconnect(rig, 2);
   const before = rig.ringOf(1);
   for (const awayMs of [29 * SECOND, 31 * 24 * 60 * MINUTE]) {
     rig.nowMs += awayMs;
@@ -46,7 +48,7 @@ test('who reaches nobody is told to look here, and removes nobody', () => {
       /cannot reach any other host.*--force .*duplicate addresses/,
     );
     assert.deepEqual(rig.ringOf(1), before);
-    // The user may have pulled the wrong cable.
+    // Even --force is refused this early, because the outage may be a brief local problem.
     if (awayMs < MINUTE) {
       assert.match(
         remove(rig, 1, 'host2', true) ?? '',
@@ -58,27 +60,27 @@ test('who reaches nobody is told to look here, and removes nobody', () => {
   assert.deepEqual(rig.ringOf(1), ['10.0.0.0 1', '10.0.0.128 1']);
 });
 
-test('a dead peer is removed by the advice, on any host, and not before it is safe', () => {
+test('the suggested rmpeer command works on any host, but only after the peer has been down long enough', () => {
   const rig = new IpamRig([1, 2, 3]);
   rig.gossip();
-  lose(rig, 3);
+  disconnect(rig, 3);
   rig.pass(MINUTE);
   assert.equal(adviceFor(rig, 1), '', 'it may only restart');
   assert.match(remove(rig, 1, 'host3') ?? '', /may come back/);
   rig.pass(10 * MINUTE);
   const [, advised = ''] = /'weave rmpeer ([\d:]+)' on any host/.exec(adviceFor(rig, 1)) ?? [];
-  // It comes back before the line is pasted.
+  // The peer comes back before the user runs the command.
   rig.down.clear();
   rig.introduce();
   assert.match(remove(rig, 2, advised, true) ?? '', /is alive/);
-  lose(rig, 3);
+  disconnect(rig, 3);
   assert.match(remove(rig, 2, advised, true) ?? '', /may come back/);
   rig.pass(6 * MINUTE);
   assert.equal(remove(rig, 2, advised), null);
   assert.ok(!rig.ringOf(1).some((line) => line.endsWith(' 3')));
 });
 
-test('neither half of a split, nor one of three hosts, removes the others', () => {
+test('rmpeer is refused on a side of a partition that has no majority', () => {
   for (const [hosts, lost] of [
     [
       [1, 2, 3, 4],
@@ -91,7 +93,7 @@ test('neither half of a split, nor one of three hosts, removes the others', () =
   ] as const) {
     const rig = new IpamRig(hosts);
     rig.gossip();
-    lose(rig, ...lost);
+    disconnect(rig, ...lost);
     rig.pass(60 * MINUTE);
     assert.doesNotMatch(adviceFor(rig, 1), /rmpeer/);
     assert.match(adviceFor(rig, 1), /can reach only 2 of \d range owners/);

@@ -1,4 +1,4 @@
-/** Changes that wait for the disk together. */
+/** Tests merging IPAM changes that are waiting to be written to disk. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { IpamChange, IpamSnapshot, StoredHolder } from '../../../ipam/interfaces.js';
@@ -19,7 +19,7 @@ function change(
   return { head, holders: new Map(holders), snapshot: () => ({ uid }) as IpamSnapshot };
 }
 
-test('of two changes to one holder the later one counts, without a copy of all others', () => {
+test('merging pending IPAM changes keeps the latest change per owner without copying the map', () => {
   const first = change(
     [
       ['a', holder('a')],

@@ -1,4 +1,4 @@
-/** Gossip states as the golden data writes them. */
+/** Converts IPAM gossip state to and from the format of the test vectors. */
 import { formatIpv4 } from '../../../core/ipv4.js';
 import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
 import type { GossipState } from '../../../ipam/peers/codec.js';
@@ -73,7 +73,9 @@ const entryText = ({ node, claims }: NodeEntry): NonNullable<StateText['paxos']>
   },
 });
 
-/** For comparing: lists without order are sorted. */
+/**
+ * Converts gossip state to the vector format, sorting unordered lists so that they can be compared.
+ */
 export function stateText(state: GossipState): StateText {
   const { ring } = state;
   const paxos = state.paxos?.map(entryText) ?? null;

@@ -1,4 +1,4 @@
-/** `npm test` with words that it knows and with typos. */
+/** Tests parsing of valid and misspelled `npm test` arguments. */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -6,7 +6,7 @@ import { parseRunOptions, UsageError } from '../../runner/run-options.js';
 import { run } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';
 
-test('groups, --only and --thorough come in any order', () => {
+test('npm test accepts groups, --only and --thorough in any order', () => {
   assert.deepEqual(parseRunOptions(['--only', 'gob', 'unit', '--thorough', 'sim']), {
     groups: ['unit', 'sim'],
     only: 'gob',
@@ -25,7 +25,7 @@ test('groups, --only and --thorough come in any order', () => {
   assert.throws(() => parseRunOptions(['--underlay', 'e2e']), UsageError);
 });
 
-test('only a run without a selection is limited to the short suite and its small tools', () => {
+test('npm test runs only the short suite unless tests are selected explicitly', () => {
   const scopeOf = (...args: string[]) => {
     const { suite, allTools } = parseRunOptions(args);
     return [suite, allTools];
@@ -37,7 +37,7 @@ test('only a run without a selection is limited to the short suite and its small
 });
 
 for (const words of [['nonsense'], ['--hepl'], ['unit', '--only', 'no-file-has-this-name']]) {
-  test(`npm test -- ${words.join(' ')} ends with one line that names the mistake`, async () => {
+  test(`npm test -- ${words.join(' ')} fails with a one-line error that names the bad argument`, async () => {
     const argv = [process.execPath, join(projectRoot, 'dist/test/run.js'), ...words];
     const { code, stdout, stderr } = await run(argv);
     assert.notEqual(code, 0);

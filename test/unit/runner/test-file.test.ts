@@ -1,4 +1,4 @@
-/** What a test file gets to know of the options of `npm test`. */
+/** Tests that `npm test` passes its options on to the test files. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { runTestFile } from '../../runner/test-file.js';
 import { THOROUGH_VARIABLE } from '../../support/thoroughness.js';
 
-test('options reach the files, although they are read after the start', async (t) => {
+test('test files see environment variables that the runner sets after startup', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-runner-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const before = process.env[THOROUGH_VARIABLE];

@@ -1,10 +1,10 @@
-/** An eventfd wakes whoever polls it. */
+/** Tests that an eventfd wakes up a poll. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { EventFd } from '../../../sys/eventfd.js';
 import { POLLIN, PollSet } from '../../../sys/poll.js';
 
-test('an eventfd makes a poll slot ready until it is cleared', (t) => {
+test('a signalled eventfd stays readable until it is cleared', (t) => {
   const event = EventFd.create();
   t.after(() => event.close());
   const poll = new PollSet([-1, event.fd]);

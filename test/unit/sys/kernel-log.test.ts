@@ -1,10 +1,10 @@
-/** What the kernel says is told apart from what programs write to its log. */
+/** Tests reading /dev/kmsg and distinguishing kernel messages from those written by user space. */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { KernelLog, kernelText } from '../../../sys/kernel-log.js';
 
-test('only records of the kernel have a text', () => {
+test('kernel log records written by user space are ignored', () => {
   const text = 'random: crng reseeded due to virtual machine fork';
   assert.equal(kernelText(`5,1234,39394339,-;${text}\n`), text);
   assert.equal(kernelText(`6,1,2,-,caller=T1;${text}\n SUBSYSTEM=usb\n`), text);
@@ -13,7 +13,7 @@ test('only records of the kernel have a text', () => {
   assert.equal(kernelText(''), null);
 });
 
-test('reading begins at the end of the log, and never waits', (t) => {
+test('the kernel log reader starts at the end of the log and never blocks', (t) => {
   let log: KernelLog;
   try {
     log = new KernelLog();
@@ -22,7 +22,7 @@ test('reading begins at the end of the log, and never waits', (t) => {
     t.skip(`needs /dev/kmsg: ${error}`);
     return;
   }
-  // The kernel may write at any time, but not without end.
+  // The kernel may log messages at any time, but the number must be small.
   const texts: string[] = [];
   for (let text = log.next(); text !== null; text = log.next()) texts.push(text);
   assert.ok(texts.length < 1_000);
@@ -30,7 +30,7 @@ test('reading begins at the end of the log, and never waits', (t) => {
   log.close();
 });
 
-test('another file in place of the log is refused, as it would never end', () => {
+test('the kernel log reader rejects a file that is not /dev/kmsg', () => {
   for (const path of ['/dev/null', '/dev/zero', '/proc/self/stat']) {
     assert.throws(() => new KernelLog(path), /not the kernel log/);
   }

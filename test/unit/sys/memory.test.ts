@@ -1,11 +1,11 @@
-/** Memory with a stable address. */
+/** Tests native memory buffers that have a stable address. */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { errnoName } from '../../../sys/libc.js';
 import { addressOf, Memory, mmap, munmap } from '../../../sys/memory.js';
 
-test('memory has a stable address and words in the machine order', () => {
+test('a Memory buffer has a stable address and stores words in native byte order', () => {
   const memory = new Memory(24);
   assert.equal(addressOf(memory.bytes.subarray(8)), memory.address + 8);
   memory.setWord(0, 2 ** 52 + 5);
@@ -16,12 +16,12 @@ test('memory has a stable address and words in the machine order', () => {
   assert.equal(errnoName(9999), 'errno-9999');
 });
 
-test('sys loads where it is: 64-bit little-endian Linux', () => {
+test('the test host runs little-endian Linux', () => {
   assert.equal(new Uint8Array(new Uint32Array([1]).buffer)[0], 1);
   assert.equal(spawnSync('uname').stdout.toString().trim(), 'Linux');
 });
 
-test('low memory is found beside what others have there', () => {
+test('Memory.low finds a low address even if another mapping is in the way', () => {
   const [NOTHING, PRIVATE_ANONYMOUS] = [0, 0x22];
   const bytes = 2 ** 28;
   const taken = mmap(2 ** 30, bytes, NOTHING, PRIVATE_ANONYMOUS, -1, 0);
@@ -29,7 +29,7 @@ test('low memory is found beside what others have there', () => {
   munmap(taken, bytes);
 });
 
-test('low memory lies below 2^31, is zero, and several of it do not overlap', () => {
+test('Memory.low returns zeroed, non-overlapping buffers below 2^31', () => {
   const memories = Array.from({ length: 5 }, (_, i) => Memory.low(100_000 * (i + 1)));
   for (const [index, memory] of memories.entries()) {
     assert.equal(memory.bytes.length, 100_000 * (index + 1));
@@ -43,7 +43,7 @@ test('low memory lies below 2^31, is zero, and several of it do not overlap', ()
   }
 });
 
-test('low memory that does not fit is had elsewhere', () => {
+test('Memory.low falls back to a high address if the buffer does not fit below 2^31', () => {
   const large = Memory.low(2 ** 30 + 2 ** 29);
   assert.equal(large.bytes.length, 2 ** 30 + 2 ** 29);
   large.bytes[large.bytes.length - 1] = 7;

@@ -1,4 +1,6 @@
-/** Network namespaces for the tests of sys/ and fastdp/io, removed when the test ends. */
+/**
+ * Creates network namespaces for the sys/ and fastdp/io tests, and removes them when the test ends.
+ */
 import type { TestContext } from 'node:test';
 import { Lab } from '../../support/lab/lab.js';
 import { runSync } from '../../support/shell.js';
@@ -8,11 +10,11 @@ const labs = new WeakMap<TestContext, Lab>();
 export interface TestNetns {
   readonly name: string;
   readonly path: string;
-  /** Runs the `ip` tool inside. */
+  /** Runs `ip` inside the namespace and returns its output. */
   ip(...parts: string[]): string;
 }
 
-/** A new namespace with its loopback up. */
+/** Creates a network namespace with its loopback interface up. */
 export function addNetns(t: TestContext, role: string): TestNetns {
   const lab = labs.get(t) ?? Lab.forTest(t);
   labs.set(t, lab);
@@ -28,7 +30,7 @@ export function sysctl(name: string, key: string, value: string): void {
   runSync(['ip', 'netns', 'exec', name, 'sysctl', '-qw', `${key}=${value}`]);
 }
 
-/** A veth cable between two namespaces; each end gets an address and a name. */
+/** Connects two namespaces with a veth pair. Each end gets a name and, optionally, an address. */
 export function cable(
   a: TestNetns,
   aName: string,

@@ -1,4 +1,4 @@
-/** Entering network namespaces. */
+/** Tests running code inside another network namespace. */
 import assert from 'node:assert/strict';
 import { readlinkSync } from 'node:fs';
 import { test } from 'node:test';
@@ -6,7 +6,7 @@ import { withNetns } from '../../../sys/netns.js';
 import { requireNetns } from '../../support/requirements.js';
 import { addNetns } from './netns-lab.js';
 
-test('withNetns changes the namespace for the call only, also when the call throws', (t) => {
+test('withNetns restores the original namespace after the callback, even if it throws', (t) => {
   if (!requireNetns(t)) return;
   const own = (): string => readlinkSync('/proc/thread-self/ns/net');
   const netns = addNetns(t, 'n');

@@ -1,11 +1,11 @@
-/** The random numbers of the system. */
+/** Tests the system random number source. */
 import assert from 'node:assert/strict';
 import crypto from 'node:crypto';
 import { syncBuiltinESMExports } from 'node:module';
 import { test } from 'node:test';
 import { systemRandom } from '../../../sys/random.js';
 
-test('random values have the promised ranges', () => {
+test('systemRandom returns values of the requested length and range', () => {
   assert.equal(systemRandom.bytes(0).length, 0);
   assert.equal(systemRandom.bytes(33).length, 33);
   assert.ok(
@@ -21,8 +21,8 @@ test('random values have the promised ranges', () => {
   }
 });
 
-test('two copies of a running machine draw different numbers', (t) => {
-  // The generator of the process goes on in both from the same state.
+test('clones of a running VM generate different random numbers', (t) => {
+  // Simulate cloning, after which the in-process generator has the same state in both VMs.
   t.mock.method(crypto, 'randomBytes', (count: number) => Buffer.alloc(count, 1));
   syncBuiltinESMExports();
   const draw = (): string => Buffer.from(systemRandom.bytes(16)).toString('hex');

@@ -1,4 +1,6 @@
-/** Short turns and weight on the processor: asked for by one thread, granted to it alone. */
+/**
+ * Tests requesting a shorter time slice or a different CPU priority for a single thread or session.
+ */
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -10,15 +12,15 @@ import { Worker } from 'node:worker_threads';
 import { askShortTurns, turnNanoseconds } from '../../../sys/scheduling.js';
 import { requireRealRoot } from '../../support/requirements.js';
 
-const TURN = 150_000;
+const SLICE_NS = 150_000;
 
-test('a thread asks for short turns for itself alone', async (t) => {
+test('requesting a short time slice affects only the calling thread', async (t) => {
   const before = turnNanoseconds();
   const module = new URL('../../../sys/scheduling.js', import.meta.url).href;
   const source = `
     const { parentPort } = require('node:worker_threads');
     import(${JSON.stringify(module)}).then(({ askShortTurns, turnNanoseconds }) => {
-      parentPort.postMessage([askShortTurns(${TURN}), turnNanoseconds()]);
+      parentPort.postMessage([askShortTurns(${SLICE_NS}), turnNanoseconds()]);
     });`;
   const worker = new Worker(source, { eval: true });
   const [accepted, turn] = await new Promise<[boolean, number]>((resolve, reject) => {
@@ -31,17 +33,17 @@ test('a thread asks for short turns for itself alone', async (t) => {
     t.skip('this kernel has no turns of a length to ask for (before 6.12)');
     return;
   }
-  assert.equal(turn, TURN);
+  assert.equal(turn, SLICE_NS);
 });
 
-test('a turn that no kernel grants is refused or brought into range', () => {
+test('a time slice below the kernel minimum is rejected or clamped', () => {
   const before = turnNanoseconds();
   askShortTurns(1);
   assert.ok(turnNanoseconds() === before || turnNanoseconds() >= 100_000);
   askShortTurns(Math.max(before, 100_000));
 });
 
-test('a thread is preferred without the others', async () => {
+test('changing the nice value affects only the calling thread', async () => {
   const before = getPriority();
   const module = new URL('../../../sys/scheduling.js', import.meta.url).href;
   const source = `
@@ -60,7 +62,7 @@ test('a thread is preferred without the others', async () => {
   assert.equal(getPriority(), before);
 });
 
-test('a session is preferred by the process that leads it only', async (t) => {
+test('the autogroup nice value is changed only if the process is the session leader', async (t) => {
   if (!existsSync('/proc/self/autogroup')) {
     t.skip('this kernel does not group processes by session');
     return;

@@ -1,4 +1,4 @@
-/** Messages to systemd. */
+/** Tests sd_notify messages to systemd. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../core/log.js';
@@ -8,7 +8,10 @@ import { Memory } from '../../../sys/memory.js';
 import { sdNotify } from '../../../sys/sd-notify.js';
 import { AF_UNIX, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK } from '../../../sys/socket.js';
 
-/** @returns a function that reads the next message; '': there is none. */
+/**
+ * Binds an abstract socket. Returns a function that reads the next message, or an empty string if
+ * there is none.
+ */
 function listen(t: TestContext, name: string): () => string {
   const fd = libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
   t.after(() => libc.close(fd));
@@ -20,7 +23,7 @@ function listen(t: TestContext, name: string): () => string {
   return () => memory.getText(0, Math.max(0, libc.read(fd, memory.address, 100)));
 }
 
-test('systemd is told through an abstract socket; nobody listening is an error', (t) => {
+test('sdNotify sends to an abstract socket and fails if nothing is listening', (t) => {
   const name = `@weave-test-${process.pid}`;
   assert.throws(() => sdNotify(name, 'READY=1'), { code: 'ECONNREFUSED' });
   const next = listen(t, name);
@@ -29,7 +32,7 @@ test('systemd is told through an abstract socket; nobody listening is an error',
   assert.throws(() => sdNotify(`/${'x'.repeat(200)}`, 'READY=1'), RangeError);
 });
 
-test('the watchdog is fed when a router hands over, and when the next one is ready', (t) => {
+test('the systemd watchdog is reset on handover, on restart and when the router becomes ready', (t) => {
   const options = { socketPath: `@weave-watchdog-${process.pid}`, watchdogMicros: '30000000' };
   const next = listen(t, options.socketPath);
   const steps: ((manager: ServiceManager) => void)[] = [

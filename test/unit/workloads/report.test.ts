@@ -1,4 +1,4 @@
-/** Allocator and name service in report, warnings and metrics. */
+/** Tests how IPAM and DNS appear in the status report, warnings and metrics. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report, ReportDns } from '../../../api/report.js';
@@ -32,7 +32,7 @@ function reportOf(changed: Partial<WorkloadsStatus>): Report {
 const metrics = (changed: Partial<WorkloadsStatus>, parts: Partial<Report> = {}): Promise<string> =>
   metricsText([...ipamMetrics, ...dnsMetrics], { ...reportOf(changed), ...parts });
 
-/** The name service as it must have been to be reported like this. */
+/** Reconstructs the name service state that would produce the given report. */
 function dnsInput(dns: ReportDns): DnsReportInput {
   const counters = new DnsCounters();
   counters.answered('A', 'NOERROR', 0.2);
@@ -66,7 +66,7 @@ function dnsInput(dns: ReportDns): DnsReportInput {
   };
 }
 
-test('metrics of allocator and name service exist only while these are on', async () => {
+test('IPAM and DNS metrics are exported only when those services are enabled', async () => {
   const { cases } = loadVectors<{ cases: { title: string; report: string }[] }>(
     'status-pages.json',
   );
@@ -147,7 +147,7 @@ const ipamStatus: IpamStatus = {
   held: 'isolated',
 };
 
-test('the allocator in report, warnings and metrics', async () => {
+test('allocator status appears in the report, warnings and metrics', async () => {
   const store = { saves: 7, failures: 2, fault: 'disk full' };
   const ipam = {
     status: ipamStatus,
@@ -179,10 +179,10 @@ test('the allocator in report, warnings and metrics', async () => {
   });
   assert.equal(WeaveNet?.Ipam?.Owners[0]?.UnreachableSeconds, 90);
   assert.equal(WeaveNet?.Ipam?.Conflicts[0]?.Size, 32);
-  const board = newHealth();
-  reviewAddresses(board, ipam);
+  const health = newHealth();
+  reviewAddresses(health, ipam);
   assert.match(
-    board.all.join('\n'),
+    health.all.join('\n'),
     /disk full.*\ntwo peers own it\n10\.32\.0\.200 is in use twice; detach one/,
   );
   const lines = (await metrics({ ipam })).split('\n');
@@ -202,12 +202,12 @@ test('the allocator in report, warnings and metrics', async () => {
   }
 });
 
-test('names that are missing here, and resolvers that do not answer, are no secret', () => {
+test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnings', () => {
   const dns = dnsInput({ Domain: 'weave.local.', Upstream: [], Address: '', TTL: 1, Entries: [] });
-  const board = newHealth();
+  const health = newHealth();
   const warningsOf = (names: DnsReportInput): readonly string[] => {
-    reviewNames(board, names);
-    return board.all;
+    reviewNames(health, names);
+    return health.all;
   };
   assert.deepEqual(warningsOf(dns), []);
   const origin = parsePeerName('7a:00:00:00:00:02');

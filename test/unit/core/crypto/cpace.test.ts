@@ -1,6 +1,6 @@
 /**
- * CPace against the test vectors of draft-irtf-cfrg-cpace, appendix "Test vector for CPace using
- * group X25519 and hash SHA-512", and with random passwords and damaged shares.
+ * Tests CPace with random passwords, corrupted shares, and the vectors in draft-irtf-cfrg-cpace,
+ * appendix "Test vector for CPace using group X25519 and hash SHA-512".
  */
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
@@ -38,11 +38,11 @@ const vectorB = (): CpaceOptions => ({
   sessionId,
 });
 
-test('the generator of the draft', () => {
+test('the CPace generator matches the IETF draft test vector', () => {
   assert.deepEqual(cpaceGenerator(utf8('Password'), channel, sessionId), generator);
 });
 
-test('shares and session key of the draft', () => {
+test('CPace shares and the session key match the IETF draft test vectors', () => {
   const a = new Cpace(vectorA());
   const b = new Cpace(vectorB());
   assert.equal(toHex(a.share), '1d13c89278cdadd826f6d8d7f887701430f8380ddc17611cdd6dc989ce0c9f32');
@@ -53,7 +53,7 @@ test('shares and session key of the draft', () => {
   assert.equal(toHex(fromB), ISK);
 });
 
-test('low-order shares of the draft are refused', () => {
+test('CPace rejects the low-order shares listed in the IETF draft', () => {
   const weak = [
     '0000000000000000000000000000000000000000000000000000000000000000',
     '0100000000000000000000000000000000000000000000000000000000000000',
@@ -69,7 +69,7 @@ test('low-order shares of the draft are refused', () => {
   }
 });
 
-test('bit 255 of a share is ignored, as the draft demands', () => {
+test('X25519 ignores bit 255 of a share, as the CPace draft requires', () => {
   const scalar = fromHex('af46e36bf0527c9d3b16154b82465edd62144c0ac1fc5a18506a2244ba449aff');
   const results = {
     daffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff:
@@ -97,7 +97,7 @@ const exchange = (passwords: readonly [string, string], data: readonly [string, 
   return { a, b };
 };
 
-test('the keys are equal if and only if passwords and data are', () => {
+test('CPace session keys match if and only if the passwords and associated data match', () => {
   const word = fc.string({ unit: 'binary', maxLength: 300 });
   fc.assert(
     fc.property(word, word, word, (password, other, data) => {
@@ -116,7 +116,7 @@ test('the keys are equal if and only if passwords and data are', () => {
   );
 });
 
-test('any share gives a result or a DecodeError; our own share is refused', () => {
+test('CPace rejects a reflected share, and throws only DecodeError on random shares', () => {
   const { a } = exchange(['x', 'x'], ['', '']);
   assert.throws(() => a.finish(a.share.slice(), utf8('')), { code: 'public-key-invalid' });
   fc.assert(
@@ -130,7 +130,7 @@ test('any share gives a result or a DecodeError; our own share is refused', () =
   );
 });
 
-test('keys for different purposes differ', () => {
+test('keys derived for different purposes are different', () => {
   const isk = fromHex(ISK);
   assert.notDeepEqual(deriveKey(isk, 'one'), deriveKey(isk, 'two'));
   assert.equal(deriveKey(isk, 'one').length, 32);

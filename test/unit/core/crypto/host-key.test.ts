@@ -1,4 +1,7 @@
-/** Ed25519 against RFC 8032 7.1 (test 2), and what an id and a fingerprint depend on. */
+/**
+ * Tests Ed25519 host keys against RFC 8032 section 7.1 (test 2), and the derivation of host IDs and
+ * fingerprints.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { concatBytes, fromHex, toHex, utf8 } from '../../../../core/bytes.js';
@@ -16,13 +19,13 @@ const SIGNATURE =
   '92a009a9f0d4cab8720e820b5f642540a2b27b5416503f8fb3762223ebdb69da' +
   '085ac1e43e15996e458f3613d0f11d8c387b2eaeb4302aeeb00d291612bb0c00';
 
-test('signs as in RFC 8032', () => {
+test('Ed25519 signatures match the RFC 8032 test vector', () => {
   const key = new HostKey(SEED);
   assert.equal(toHex(key.publicKey.subarray(0, 32)), PUBLIC);
   assert.equal(toHex(key.sign('', Uint8Array.of(0x72))), SIGNATURE);
 });
 
-test('a signature holds for its key, label and content only', () => {
+test('a signature verifies only with the same key, label and content', () => {
   const key = new HostKey(SEED);
   const signature = key.sign('card', utf8('a'), utf8('b'));
   assert.ok(isSignedBy(key.publicKey, signature, 'card', utf8('ab')));
@@ -34,8 +37,9 @@ test('a signature holds for its key, label and content only', () => {
   assert.ok(!isSignedBy(new Uint8Array(64).fill(0xff), signature, 'card', utf8('ab')));
 });
 
-test('keys for which one made-up signature fits many messages sign nothing', () => {
-  // R is the neutral element, and S is 0: this holds if the key, multiplied by a hash, is neutral.
+test('signature verification rejects low-order public keys', () => {
+  // This forged signature has R = identity and S = 0. A naive verifier accepts it whenever the key
+  // multiplied by the message hash is the identity.
   const signature = concatBytes(Uint8Array.of(1), new Uint8Array(63));
   const weak = [
     '0100000000000000000000000000000000000000000000000000000000000000',
@@ -50,7 +54,7 @@ test('keys for which one made-up signature fits many messages sign nothing', () 
   }
 });
 
-test('an id belongs to a key and a peer name', () => {
+test('a host ID is derived from both the public key and the peer name', () => {
   const { publicKey } = new HostKey(SEED);
   const [name, other] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parsePeerName);
   const id = hostIdOf(name as never, publicKey);

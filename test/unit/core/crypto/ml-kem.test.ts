@@ -1,7 +1,7 @@
 /**
- * ML-KEM-768 against a case of NIST's ACVP-Server (ML-KEM-keyGen-FIPS203, tcId 27), and against the
- * accumulated vectors of C2SP/CCTV: a SHAKE-128 stream gives seeds, messages and wrong ciphertexts,
- * and the hash of all results is known.
+ * Tests ML-KEM-768 against a vector from NIST's ACVP-Server (ML-KEM-keyGen-FIPS203, tcId 27) and
+ * the accumulated vectors from C2SP/CCTV. For the latter, a SHAKE-128 stream supplies seeds,
+ * messages and invalid ciphertexts, and the hash of all results is compared with a known value.
  */
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
@@ -18,13 +18,13 @@ import type { Random } from '../../../../core/random.js';
 
 const D = 'd01784544b02f876ecfcba5d5578fec4258e0b27a7e22f75c2d7fb1f86ea723e';
 const Z = 'c66138d2efc3a9c7cf317073b2a52d7339ce40568bdae808ea7317f5c9c7a85c';
-/** SHA3-256 of the public key, which is a part of the secret one. */
+/** SHA3-256 hash of the public key. The secret key embeds this hash. */
 const HASH = 'cbe4eade7d34885c9d0db0eaeead076c6977b21b2b8a32258c999b01cd0473c5';
 
 const ROUNDS = 100;
 const ACCUMULATED = '1114b1b6699ed191734fa339376afa7e285c9e6acf6ff0177d346696ce564415';
 
-/** Takes its randomness from bytes, in order. */
+/** Returns a random source that reads sequentially from `stream`. */
 function randomFrom(stream: Uint8Array): Random {
   let at = 0;
   return {
@@ -37,13 +37,13 @@ function randomFrom(stream: Uint8Array): Random {
   };
 }
 
-test('keys as by FIPS 203', () => {
+test('ML-KEM key generation matches the FIPS 203 test vector', () => {
   const { publicKey, secretKey } = kemKeyPair(randomFrom(fromHex(D + Z)));
   assert.equal(createHash('sha3-256').update(publicKey).digest('hex'), HASH);
   assert.equal(toHex(secretKey.slice(-64)), HASH + Z);
 });
 
-test('keys, ciphertexts, secrets, and what a wrong ciphertext gives', () => {
+test('ML-KEM encapsulation, decapsulation and implicit rejection match the CCTV test vectors', () => {
   const outputLength = ROUNDS * (64 + 32 + KEM_CIPHERTEXT_BYTES);
   const random = randomFrom(createHash('shake128', { outputLength }).digest());
   const hash = createHash('shake128', { outputLength: 32 });
@@ -57,7 +57,7 @@ test('keys, ciphertexts, secrets, and what a wrong ciphertext gives', () => {
   assert.equal(hash.digest('hex'), ACCUMULATED);
 });
 
-test('what is no key or ciphertext is refused', () => {
+test('ML-KEM rejects malformed public keys and ciphertexts', () => {
   const random = randomFrom(new Uint8Array(1000));
   for (const key of [new Uint8Array(10), new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff)]) {
     assert.throws(() => kemSeal(key, random), { code: 'kem-key-invalid' });

@@ -1,4 +1,7 @@
-/** Expected values come from Python's hashlib and base64. */
+/**
+ * Tests parsing and formatting of network passwords. The expected values were computed with
+ * Python's hashlib and base64.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toHex, utf8 } from '../../../../core/bytes.js';
@@ -10,7 +13,7 @@ import {
 const BYTES = Uint8Array.from({ length: 48 }, (_, i) => i);
 const TEXT = 'weave3-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKissLS4v';
 
-test('a password made by the program contains door and secret', () => {
+test('a generated password encodes both the PSK and the network secret', () => {
   const [door, secret] = [BYTES.subarray(0, 16), BYTES.subarray(16)];
   assert.equal(formatNetworkPassword(door, secret), TEXT);
   const parsed = parseNetworkPassword(utf8(TEXT));
@@ -18,7 +21,7 @@ test('a password made by the program contains door and secret', () => {
   assert.equal(toHex(parsed.secret ?? assert.fail()), toHex(secret));
 });
 
-test('any other password leads to a door, and has no secret', () => {
+test('a user-chosen password yields a derived PSK and no network secret', () => {
   const { door, secret } = parseNetworkPassword(utf8('correct horse'));
   assert.equal(toHex(door), 'd27366ca71e2cb9acb64e125b8f8b1e4');
   assert.equal(secret, null);

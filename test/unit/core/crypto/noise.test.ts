@@ -1,4 +1,7 @@
-/** The Noise machine against the vectors of other implementations, and against forgers. */
+/**
+ * Tests the Noise handshake against vectors from other implementations, and against forged
+ * messages.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -40,7 +43,7 @@ const { vectors, ours } = loadVectors<{
   };
 }>('noise.json');
 
-/** Patterns as the specification writes them. */
+/** Handshake patterns, in the notation of the Noise specification. */
 const MESSAGES: Readonly<Record<string, readonly string[]>> = {
   NN: ['e', 'e ee'],
   XX: ['e', 'e ee s es', 's se'],
@@ -51,8 +54,8 @@ const MESSAGES: Readonly<Record<string, readonly string[]>> = {
   KK1: ['e', 'e ee se es'],
 };
 
-/** @returns the pattern with psks where its name says. */
-function patternOf(protocol: string): Pattern {
+/** Returns the handshake pattern for a Noise protocol name, with its PSK modifiers applied. */
+function parsePattern(protocol: string): Pattern {
   const [, name = ''] = /^Noise_(.*)_ChaChaPoly_SHA256$/.exec(protocol) ?? [];
   const [, base = '', modifiers = ''] = /^([NKX1]+)(.*)_25519$/.exec(name) ?? [];
   const messages = [...(MESSAGES[base] as readonly string[])];
@@ -63,12 +66,12 @@ function patternOf(protocol: string): Pattern {
   return { name, knowsKeys: base.startsWith('K'), messages };
 }
 
-function endOf(vector: Vector, initiator: boolean): NoiseHandshake {
+function createHandshake(vector: Vector, initiator: boolean): NoiseHandshake {
   const given = (input: Inputs): string | undefined =>
     vector[`${initiator ? 'init' : 'resp'}_${input}`] as string | undefined;
   const [own, theirs] = [given('static'), given('remote_static')];
   const psks = given('psks') as readonly string[] | undefined;
-  return new NoiseHandshake(patternOf(vector.protocol_name), {
+  return new NoiseHandshake(parsePattern(vector.protocol_name), {
     initiator,
     prologue: fromHex(given('prologue') ?? ''),
     ...(own !== undefined && { own: new AgreementKey(fromHex(own)) }),
@@ -78,10 +81,10 @@ function endOf(vector: Vector, initiator: boolean): NoiseHandshake {
   });
 }
 
-test('handshakes and first messages of other implementations', () => {
+test('Noise handshake and transport messages match test vectors from other implementations', () => {
   for (const vector of vectors) {
     const what = `${vector.from}: ${vector.protocol_name}`;
-    const ends = [endOf(vector, true), endOf(vector, false)] as const;
+    const ends = [createHandshake(vector, true), createHandshake(vector, false)] as const;
     let ciphers: { sealer: MessageCipher; opener: MessageCipher }[] = [];
     vector.messages.forEach(({ payload, ciphertext }, turn) => {
       const [from, to] = [turn % 2, 1 - (turn % 2)] as [0 | 1, 0 | 1];
@@ -102,7 +105,7 @@ test('handshakes and first messages of other implementations', () => {
 });
 
 for (const [name, pattern] of Object.entries({ MEET, RENEW })) {
-  test(`another implementation sends the same bytes for ${name}`, () => {
+  test(`the ${name} handshake produces the same bytes as an independent Noise implementation`, () => {
     const { prologue, payloads, random_fills: fills } = ours;
     const fill = (value: unknown, bytes = 32): Uint8Array =>
       new Uint8Array(bytes).fill(value as number);
@@ -143,10 +146,10 @@ const renew = (
   return new NoiseHandshake(RENEW, { initiator, prologue, ...keys, random: systemRandom });
 };
 
-test('whatever is forged before it, the true message is read', () => {
+test('a Noise handshake still accepts the genuine message after rejecting forged ones', () => {
   const [a, b] = [newKey(), newKey()];
-  const [asks, answers] = [renew(true, a, b), renew(false, b, a)];
-  const ask = asks.write();
+  const [initiatorSide, responderSide] = [renew(true, a, b), renew(false, b, a)];
+  const ask = initiatorSide.write();
   const forge = (noise: NoiseHandshake, message: Uint8Array): void =>
     fc.assert(
       fc.property(fc.nat(message.length - 1), fc.integer({ min: 1, max: 255 }), (at, change) => {
@@ -157,55 +160,59 @@ test('whatever is forged before it, the true message is read', () => {
       }),
       { numRuns: 40 },
     );
-  forge(answers, ask);
-  answers.read(ask);
-  const answer = answers.write();
-  forge(asks, answer);
-  asks.read(answer);
-  assert.deepEqual(asks.export(KeyPurpose.data), answers.export(KeyPurpose.data));
-  assert.notDeepEqual(asks.export(KeyPurpose.data), asks.export(KeyPurpose.directLink));
-  assert.throws(() => asks.read(answer), { code: 'handshake-over' });
+  forge(responderSide, ask);
+  responderSide.read(ask);
+  const answer = responderSide.write();
+  forge(initiatorSide, answer);
+  initiatorSide.read(answer);
+  assert.deepEqual(initiatorSide.export(KeyPurpose.data), responderSide.export(KeyPurpose.data));
+  assert.notDeepEqual(
+    initiatorSide.export(KeyPurpose.data),
+    initiatorSide.export(KeyPurpose.directLink),
+  );
+  assert.throws(() => initiatorSide.read(answer), { code: 'handshake-over' });
 });
 
-test('a message for one purpose is none for another', () => {
+test('a Noise handshake rejects a message created with a different prologue', () => {
   const [a, b] = [newKey(), newKey()];
   const other = renew(false, b, a, utf8('renew'));
   assert.throws(() => other.read(renew(true, a, b, utf8('pair')).write()), DecodeError);
 });
 
-test("who has stolen a host's key can't pose as others towards it", () => {
-  const [victim, other, thiefs] = [newKey(), newKey(), newKey()];
-  // It can compute what the victim and the other one share, and with any other key only its own.
+test('an attacker who steals the key of a host cannot impersonate other peers to that host', () => {
+  const [victim, other, attackerKey] = [newKey(), newKey(), newKey()];
+  // The attacker can compute the static secret that the victim shares with the other peer. For
+  // every other key agreement, it has to use its own key.
   const agreeWith = (key: Uint8Array): Uint8Array =>
     toHex(key) === toHex(victim.publicKey)
       ? victim.agreeWith(other.publicKey)
-      : thiefs.agreeWith(key);
-  const thief = renew(true, { publicKey: other.publicKey, agreeWith }, victim);
+      : attackerKey.agreeWith(key);
+  const attacker = renew(true, { publicKey: other.publicKey, agreeWith }, victim);
   const asked = renew(false, victim, other);
-  asked.read(thief.write());
-  assert.throws(() => thief.read(asked.write()), DecodeError);
+  asked.read(attacker.write());
+  assert.throws(() => attacker.read(asked.write()), DecodeError);
 });
 
-test('who is in between, and knows the psk, shows its own key', () => {
+test('a man in the middle who knows the PSK cannot hide its own static key', () => {
   const meet = (initiator: boolean, own: AgreementKey): NoiseHandshake => {
     const options: NoiseOptions = { initiator, own, prologue: PROLOGUE, random: systemRandom };
     return new NoiseHandshake(MEET, { ...options, psks: [new Uint8Array(32).fill(7)] });
   };
-  const [a, b, between] = [newKey(), newKey(), newKey()];
+  const [a, b, middle] = [newKey(), newKey(), newKey()];
   const [caller, called] = [meet(true, a), meet(false, b)];
   const pairs = [
-    [caller, meet(false, between)],
-    [meet(true, between), called],
+    [caller, meet(false, middle)],
+    [meet(true, middle), called],
   ] as const;
   for (const [from, to] of pairs) {
     to.read(from.write());
     from.read(to.write());
     to.read(from.write());
   }
-  assert.deepEqual([caller.theirKey, called.theirKey], [between.publicKey, between.publicKey]);
+  assert.deepEqual([caller.theirKey, called.theirKey], [middle.publicKey, middle.publicKey]);
 });
 
-test('keys of low order are refused, as anybody knows their secrets', () => {
+test('key agreement rejects low-order public keys', () => {
   for (const weak of [new Uint8Array(32), Uint8Array.of(1, ...new Uint8Array(31))]) {
     assert.throws(() => newKey().agreeWith(weak), { code: 'public-key-invalid' });
   }

@@ -1,4 +1,6 @@
-/** Long streams cut into parts: together they say the same, and each is a stream of its own. */
+/**
+ * Tests splitting a long gob stream into self-contained streams that together carry the same data.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -13,7 +15,7 @@ const someItems = fc.array(
   fc.record({ Name: fc.string(), Count: fc.bigInt(0n, 9n) }, { noNullPrototype: true }),
 );
 
-test('values that belong together stay together', () => {
+test('splitting a gob stream keeps each group of related values in one part', () => {
   fc.assert(
     fc.property(fc.array(someItems), fc.integer({ min: 1, max: 200 }), (lists, partBytes) => {
       const encoder = new GobEncoder();
@@ -33,7 +35,7 @@ test('values that belong together stay together', () => {
   );
 });
 
-test('a struct that ends with a list becomes several with some elements each', () => {
+test('splitting a gob struct distributes its trailing list and repeats its other fields', () => {
   fc.assert(
     fc.property(someItems, fc.integer({ min: 1, max: 200 }), (Items, partBytes) => {
       const stream = new GobEncoder().encode(message, { Time: -7, Note: 'all', Items }).finish();
@@ -48,7 +50,7 @@ test('a struct that ends with a list becomes several with some elements each', (
   );
 });
 
-test('cutting what is malformed ends with an error, and never goes on for ever', () => {
+test('splitting a malformed gob stream terminates and throws only DecodeError', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 60 }), fc.boolean(), (bytes, isList) => {
       try {

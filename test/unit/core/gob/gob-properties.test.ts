@@ -1,4 +1,6 @@
-/** Round trips of arbitrary values, limits against hostile input, and the stream's rules. */
+/**
+ * Tests the gob codec: round trips of arbitrary values, limits on hostile input, and stream rules.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -61,7 +63,7 @@ function decode<T>(bytes: Uint8Array, schema: Parameters<GobDecoder['next']>[0])
   return new GobDecoder(bytes).next(schema) as T;
 }
 
-test('any value survives the round trip', () => {
+test('arbitrary values survive a gob encode and decode round trip', () => {
   fc.assert(
     fc.property(anything, anything, (first, second) => {
       const bytes = new GobEncoder().encode(everything, first).encode(everything, second).finish();
@@ -73,7 +75,7 @@ test('any value survives the round trip', () => {
   );
 });
 
-test('type definitions may arrive in an earlier message than the values', () => {
+test('gob type definitions may arrive in an earlier message than the values that use them', () => {
   const encoder = new GobEncoder();
   const first = encoder.encode(point, { X: 1n, Y: 2 }).finish();
   const second = encoder.encode(point, { X: 3n, Y: 4 }).finish();
@@ -82,14 +84,14 @@ test('type definitions may arrive in an earlier message than the values', () => 
   assert.throws(() => decode(second, point), { code: 'gob-type-undefined' });
 });
 
-test('values outside their schema throw a RangeError', () => {
+test('the gob encoder throws a RangeError for an integer that does not fit its schema', () => {
   for (const value of [-1, 256]) {
     assert.throws(() => new GobEncoder().encode(gob.uint8, value), RangeError);
   }
   assert.throws(() => new GobEncoder().encode(gob.uint64, 1n << 64n), RangeError);
 });
 
-test('integers out of range are refused, also those that a JavaScript number cannot hold', () => {
+test('the gob decoder rejects out-of-range integers, including those too large for a JavaScript number', () => {
   const huge = new GobEncoder().encode(gob.uint64, (1n << 64n) - 1n).finish();
   assert.throws(() => decode(huge, gob.uint48), { code: 'gob-integer-range' });
   const low = new GobEncoder().encode(gob.int64, -(1n << 63n)).finish();
@@ -97,7 +99,7 @@ test('integers out of range are refused, also those that a JavaScript number can
   assert.throws(() => decode(low, gob.int32), { code: 'gob-integer-range' });
 });
 
-test('a truncated stream is an error', () => {
+test('the gob decoder rejects a truncated stream', () => {
   const bytes = new GobEncoder().encode(gob.string, 'a').finish();
   const decoder = new GobDecoder(bytes);
   decoder.next(gob.string);
@@ -105,7 +107,10 @@ test('a truncated stream is an error', () => {
   assert.throws(() => decode(fromHex('00'), gob.string), { code: 'gob-message-empty' });
 });
 
-/** Definition of type 65 as a slice, of strings or of itself; then a value with this count. */
+/**
+ * Builds a stream that defines type 65 as a slice of type `elementId`, followed by a value that
+ * declares `count` elements.
+ */
 function sliceStream(elementId: string, count: number, body: Uint8Array): Uint8Array {
   const value = new ByteWriter();
   value.bytes(fromHex('ff8200'));
@@ -117,7 +122,7 @@ function sliceStream(elementId: string, count: number, body: Uint8Array): Uint8A
   return stream.bytes(value.finish()).finish();
 }
 
-test('an announced element count alone allocates nothing', () => {
+test('the gob decoder rejects an element count larger than the remaining input', () => {
   const strings = gob.slice(gob.string);
   assert.deepEqual(decode(sliceStream('0c', 2, Uint8Array.of(0, 0)), strings), ['', '']);
   assert.throws(() => decode(sliceStream('0c', 3, Uint8Array.of(0, 0)), strings), {
@@ -128,14 +133,14 @@ test('an announced element count alone allocates nothing', () => {
   });
 });
 
-test('the number of elements in one message is limited', () => {
+test('the gob decoder limits the number of elements in one message', () => {
   const body = new Uint8Array(2 ** 20 + 1);
   assert.throws(() => decode(sliceStream('0c', 2 ** 20 + 1, body), gob.slice(gob.string)), {
     code: 'gob-count',
   });
 });
 
-test('a list of very many elements without content is refused before it is read', () => {
+test('the gob decoder rejects a very long list of empty elements', () => {
   const lists = (count: number): Uint8Array => sliceStream('0c', count, new Uint8Array(count));
   assert.deepEqual(decode(lists(10_000), gob.slice(gob.string)), new Array(10_000).fill(''));
   assert.throws(() => decode(lists(100_000), gob.slice(gob.string)), { code: 'gob-count' });
@@ -144,7 +149,7 @@ test('a list of very many elements without content is refused before it is read'
   assert.deepEqual(decode(new GobEncoder().encode(schema, names).finish(), schema), names);
 });
 
-test('recursive types are skipped up to a maximum depth', () => {
+test('the gob decoder skips recursive types up to a maximum depth', () => {
   // type 65 = struct { F []T66; G uint }, type 66 = slice of itself.
   const schema = gob.struct('S', { G: gob.uint8 });
   const definitions = concatBytes(
@@ -164,7 +169,7 @@ test('recursive types are skipped up to a maximum depth', () => {
   assert.throws(() => decode(nested(100), schema), { code: 'gob-depth' });
 });
 
-test('unknown types with a custom marshaller are skipped', () => {
+test('the gob decoder skips unknown types that have a custom marshaller', () => {
   // type 65 = struct { T T66; G uint }, type 66 = a GobEncoder (wireType field 4).
   const struct = fromHex(
     'ff8103010101' + '5301ff82000102010154' + '01ff84000101' + '4701060000' + '00',
@@ -177,7 +182,7 @@ test('unknown types with a custom marshaller are skipped', () => {
   assert.deepEqual(decode(concatBytes(...stream), gob.struct('S', { G: gob.uint8 })), { G: 7 });
 });
 
-test('the number of types in one stream is limited', () => {
+test('the gob decoder limits the number of types in one stream', () => {
   const decoder = new GobMessageDecoder();
   assert.throws(
     () => {
@@ -192,18 +197,19 @@ test('the number of types in one stream is limited', () => {
   );
 });
 
-test('skipping many unknown fields of one large type takes linear time', () => {
+test('the gob decoder skips many unknown fields of a large type in linear time', () => {
   const FIELDS = 20_000;
   const keys = Array.from({ length: FIELDS }, (_, i) => `f${i}`);
   const wide = gob.struct('W', Object.fromEntries(keys.map((key) => [key, gob.uint8])));
   const fields = Object.fromEntries(keys.map((key) => [key, wide]));
   const outer = gob.struct('O', { Small: gob.uint8, ...fields });
-  // An empty list brings the definitions. The encoder would look at all fields of each field.
+  // Encode an empty list to get only the type definitions. Encoding a real value would take
+  // quadratic time.
   const definitions = new GobEncoder().encode(gob.slice(outer), []).finish();
   const body = new ByteWriter();
   writeSmallInt(body, FIRST_USER_ID);
   body.u8(1).u8(7);
-  // The next field, which is an empty struct.
+  // Each pair of bytes advances to the next field and encodes an empty struct.
   for (let i = 0; i < FIELDS; i++) body.u8(1).u8(0);
   body.u8(0);
   const message = new ByteWriter();

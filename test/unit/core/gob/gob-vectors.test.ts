@@ -1,4 +1,7 @@
-/** Values encoded by Go, both directions, and what Go's decoder accepts and refuses. */
+/**
+ * Tests the gob codec against values encoded by Go, and against the inputs that Go's decoder
+ * accepts and rejects.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
@@ -23,7 +26,7 @@ interface Attempt {
 const vectors = loadVectors<{ cases: Case[]; decoding_attempts: Attempt[] }>('gob-values.json');
 
 const inner = gob.struct('Inner', { A: gob.string, B: gob.uint64 });
-/** Go leaves a struct unnamed if it meets it first as the element of a map. */
+/** Go leaves a struct type unnamed if it first encounters the type as a map element. */
 const unnamedInner = gob.struct('', { A: gob.string, B: gob.uint64 });
 const peerSummary = gob.struct('peerSummary', {
   NameByte: gob.bytes,
@@ -56,7 +59,7 @@ const outer = gob.struct('Outer', {
   Arr: gob.array(gob.uint16, 3, '[3]uint16'),
 });
 
-/** Schemas by the vectors' Go type, one per value of the stream. */
+/** Schemas for each Go type in the vectors, one per value in the stream. */
 const SCHEMAS: Record<string, readonly Schema<unknown>[]> = {
   uint64: [gob.uint64],
   int64: [gob.int64],
@@ -80,7 +83,9 @@ const SCHEMAS: Record<string, readonly Schema<unknown>[]> = {
   'string, uint64, []byte': [gob.string, gob.uint64, gob.bytes],
 };
 
-/** A decoded value in the notation of the vectors: zero fields of structs left out. */
+/**
+ * Converts a decoded value to the notation of the vectors, which omits zero-valued struct fields.
+ */
 function describe(value: unknown, schema: Schema<unknown>['node']): unknown {
   switch (schema.kind) {
     case 'bool':
@@ -128,7 +133,7 @@ for (const item of vectors.cases) {
     key === 'Point{X,Y int}' && item.values.length === 2
       ? [SCHEMAS[key]![0]!, SCHEMAS[key]![0]!]
       : SCHEMAS[key];
-  test(`gob value ${item.name}`, () => {
+  test(`gob encoding and decoding match Go for the vector ${item.name}`, () => {
     assert.ok(schemas !== undefined, `no schema for ${key}`);
     for (const hex of [item.hex, item.hex_other_type_ids]) {
       if (hex === undefined) continue;
@@ -139,7 +144,8 @@ for (const item of vectors.cases) {
         item.values,
       );
       assert.ok(decoder.atEnd);
-      // A fresh process of the original numbers types as the encoder does, so bytes are equal.
+      // The encoder assigns type IDs in the same order as a fresh Go process, so the bytes must
+      // match.
       const encoder = new GobEncoder();
       values.forEach((value, i) => {
         encoder.encode(schemas[i]!, value);
@@ -149,9 +155,9 @@ for (const item of vectors.cases) {
   });
 }
 
-/** The original tells these by a plain end of input, which for us is an error. */
+/** Go reports some of these inputs as a plain EOF, whereas this decoder throws a DecodeError. */
 for (const attempt of vectors.decoding_attempts) {
-  test(`gob decoding: ${attempt.name}`, () => {
+  test(`the gob decoder accepts or rejects the same input as Go: ${attempt.name}`, () => {
     const decode = () => new GobDecoder(fromHex(attempt.hex)).next(peerSummary);
     if (!attempt.ok) {
       assert.throws(decode, DecodeError);

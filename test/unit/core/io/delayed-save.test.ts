@@ -1,4 +1,7 @@
-/** Writes of a slow or broken disk: never two at once, and the last change is always written. */
+/**
+ * Tests DelayedSave on a slow or failing disk. Writes never overlap, and the last change is always
+ * written.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
@@ -6,14 +9,14 @@ import { DelayedSave } from '../../../../core/io/delayed-save.js';
 import { newHealth } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
-/** A disk that takes as long as the test wants. */
-function rig() {
-  const disk = { content: 0, present: 0, writes: [] as ((fault?: Error) => void)[] };
+/** Creates a DelayedSave with a fake disk whose writes complete only when the test says so. */
+function createFixture() {
+  const disk = { content: 0, present: 0, writes: [] as ((error?: Error) => void)[] };
   const save = new DelayedSave('numbers', {
     save: async () => {
       const written = disk.present;
       await new Promise<void>((resolve, reject) =>
-        disk.writes.push((fault) => (fault === undefined ? resolve() : reject(fault))),
+        disk.writes.push((error) => (error === undefined ? resolve() : reject(error))),
       );
       disk.content = written;
     },
@@ -26,8 +29,8 @@ function rig() {
   return { disk, save, change };
 }
 
-test('changes during a slow write are written after it', async () => {
-  const { disk, save, change } = rig();
+test('changes made during a slow write are saved by a second write', async () => {
+  const { disk, save, change } = createFixture();
   change();
   await waitFor('write', 5000, () => disk.writes.length === 1);
   change();
@@ -46,8 +49,8 @@ test('changes during a slow write are written after it', async () => {
   assert.equal(disk.writes.length, 2);
 });
 
-test('the end waits for a write and prevents others', async () => {
-  const { disk, save, change } = rig();
+test('closing a DelayedSave waits for the pending write and prevents further writes', async () => {
+  const { disk, save, change } = createFixture();
   change();
   const flushed = save.flush();
   await waitFor('write', 5000, () => disk.writes.length === 1);
@@ -65,9 +68,9 @@ test('the end waits for a write and prevents others', async () => {
   assert.equal(disk.writes.length, 1);
 });
 
-test('what could not be written is tried again without a further change', async (t) => {
+test('a failed write is retried even if nothing else changes', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
-  const { disk, save, change } = rig();
+  const { disk, save, change } = createFixture();
   change();
   t.mock.timers.tick(5);
   disk.writes[0]?.(new Error('ENOSPC'));
@@ -79,9 +82,9 @@ test('what could not be written is tried again without a further change', async 
   assert.equal(disk.content, 1);
 });
 
-test('after a write that took long, the next begins within a second', async (t) => {
+test('after a slow write, the next write starts within one second', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });
-  const { disk, save, change } = rig();
+  const { disk, save, change } = createFixture();
   change();
   t.mock.timers.tick(5);
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200);

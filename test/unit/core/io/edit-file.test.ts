@@ -1,4 +1,7 @@
-/** Editing in place: same file, same bytes of others, no link. */
+/**
+ * Tests in-place file editing, which keeps the inode, preserves unrelated bytes and does not follow
+ * symlinks.
+ */
 import assert from 'node:assert/strict';
 import fs, {
   mkdtempSync,
@@ -14,7 +17,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { editFile } from '../../../../core/io/edit-file.js';
 
-test('a file is changed in place, and keeps what is not text for us', (t) => {
+test('editFile keeps the inode, preserves non-UTF-8 bytes and rejects symlinks', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-edit-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const path = join(folder, 'hosts');
@@ -35,7 +38,7 @@ test('a file is changed in place, and keeps what is not text for us', (t) => {
   assert.throws(() => editFile(join(folder, 'link'), () => 'c'), { code: 'ELOOP' });
 });
 
-test('on a full disk the file never ends in zeros', (t) => {
+test('editFile leaves no trailing NUL bytes when the disk fills up', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-edit-'));
   t.after(() => rmSync(folder, { recursive: true }));
   const path = join(folder, 'hosts');

@@ -1,4 +1,4 @@
-/** The table of routes behind our HTTP listeners, over real connections. */
+/** Tests HTTP request routing over real connections. */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createServer } from 'node:http';
@@ -36,7 +36,7 @@ function application(routes: readonly HttpRoute[] = []) {
   return { handler: answerRoutes(options), errors };
 }
 
-test('finds routes by method and decoded path', async () => {
+test('HTTP requests are routed by method and decoded path', async () => {
   const { handler, errors } = application();
   const ask = async (method: string, url: string, payload = '') => {
     const { status, body } = await inject(handler, { method, url, payload });
@@ -65,7 +65,7 @@ test('finds routes by method and decoded path', async () => {
   );
 });
 
-test('whoever sends a body that is too long gets the answer', async () => {
+test('a client that sends an oversized request body still receives the error response', async () => {
   const { handler, errors } = application();
   const payload = 'x'.repeat(10_000_000);
   const answer = await inject(handler, { method: 'DELETE', url: '/name/a/b', payload });
@@ -73,7 +73,7 @@ test('whoever sends a body that is too long gets the answer', async () => {
   assert.deepEqual(errors, ['/name/:host/:ip body-too-large']);
 });
 
-test('an error after the beginning of an answer ends the connection, not the process', async () => {
+test('an error in the middle of an HTTP response closes the connection without crashing the process', async () => {
   const { handler, errors } = application([
     {
       method: 'GET',
@@ -88,7 +88,7 @@ test('an error after the beginning of an answer ends the connection, not the pro
   assert.deepEqual(errors, ['/half internal-error']);
 });
 
-test('a client that leaves in the middle of its request is no error', async (t) => {
+test('a client that disconnects mid-request is not reported as an error', async (t) => {
   const { handler, errors } = application();
   const server = createServer(handler);
   server.listen(0, '127.0.0.1');

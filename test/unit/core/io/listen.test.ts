@@ -1,4 +1,4 @@
-/** HTTP listeners: clients that occupy the connections, and connections that fail. */
+/** Tests HTTP listeners with idle clients, failed connections and deleted sockets. */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -18,7 +18,7 @@ import {
 import { requireNetns } from '../../../support/requirements.js';
 import { waitFor } from '../../../support/wait.js';
 
-test('connections without a request make room, those that wait for an answer stay', async (t) => {
+test('at the connection limit, idle connections are evicted and pending requests are kept', async (t) => {
   const waiting: ServerResponse[] = [];
   const listening = await listen(
     { kind: 'tcp', host: '127.0.0.1', port: 0 },
@@ -45,9 +45,9 @@ test('connections without a request make room, those that wait for an answer sta
   assert.equal(await (await slow).text(), 'at last');
 });
 
-test('what came while the host stood still is answered; silence is not', async (t) => {
+test('after an event loop stall, a pending request is served and an idle connection times out', async (t) => {
   const module = new URL('../../../../core/io/listen.js', import.meta.url);
-  // After an immediate, Node goes on with its timers, not with its sockets.
+  // Stall inside setImmediate, so that Node runs expired timers before it polls the sockets again.
   const program = `import { listen } from '${module}';
     const handle = (request, response) => response.end('fine');
     const address = { kind: 'tcp', host: '127.0.0.1', port: 0 };
@@ -66,7 +66,7 @@ test('what came while the host stood still is answered; silence is not', async (
   t.after(() => asking.destroy());
   const answers = [asking, silent].map((socket) => once(socket, 'data'));
   await Promise.all([asking, silent].map((socket) => once(socket, 'connect')));
-  // Connections are accepted in turn, so both have been.
+  // Connections are accepted in order, so this response shows that both earlier ones were accepted.
   assert.equal(await (await fetch(`http://${address}/`)).text(), 'fine');
   server.stdin.write('now');
   await once(server.stdout, 'data');
@@ -80,16 +80,16 @@ test('what came while the host stood still is answered; silence is not', async (
   assert.match(String(next), /^HTTP\/1\.1 200 /, 'the connection goes on');
 });
 
-test('a connection that cannot be accepted does not end the program', async (t) => {
+test('an accept() error does not crash the HTTP server', async (t) => {
   const server = createServer((_, response) => response.end('fine'));
   t.after(() => server.close());
   const address = await bindServer(server, { kind: 'tcp', host: '127.0.0.1', port: 0 });
-  // What Node reports if accept(2) fails.
+  // Node emits this event when accept(2) fails.
   server.emit('error', Object.assign(new Error('accept ENOBUFS'), { code: 'ENOBUFS' }));
   assert.equal(await (await fetch(`http://${address}/`)).text(), 'fine');
 });
 
-test('a socket that somebody deletes is there again, open to the same users', async (t) => {
+test('a deleted Unix socket is recreated with the same permissions', async (t) => {
   t.mock.timers.enable({ apis: ['setInterval'] });
   const folder = mkdtempSync(join(tmpdir(), 'weave-listen-'));
   t.after(() => rmSync(folder, { recursive: true }));
@@ -113,7 +113,7 @@ test('a socket that somebody deletes is there again, open to the same users', as
   assert.equal(existsSync(path), false);
 });
 
-test('a program ends whose mounted folder somebody deletes', async (t) => {
+test('the process exits if the bind-mounted directory of its socket is deleted', async (t) => {
   if (!requireNetns(t)) return;
   const folder = mkdtempSync(join(tmpdir(), 'weave-listen-'));
   t.after(() => rmSync(folder, { recursive: true }));

@@ -1,4 +1,7 @@
-/** The resolver file of a named network namespace, where the root of the host is elsewhere. */
+/**
+ * Tests writing resolv.conf for a named network namespace when the host's root is mounted at
+ * another path.
+ */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -6,7 +9,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { setResolver, writtenResolvers } from '../../../../core/io/netns-resolver.js';
 
-test('the file that weave attach wrote is changed below the given root; others stay', (t) => {
+test('the resolv.conf of a network namespace is updated only if weave attach wrote it', (t) => {
   const root = mkdtempSync(join(tmpdir(), 'weave-netns-'));
   t.after(() => rmSync(root, { recursive: true }));
   const resolver = { address: '10.32.0.1', search: 'weave.local.' };

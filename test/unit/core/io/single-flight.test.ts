@@ -1,9 +1,12 @@
-/** Work that must be as new as the question is done once for many who ask together. */
+/**
+ * Tests singleFlight, which shares one run among concurrent callers without returning stale
+ * results.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { singleFlight } from '../../../../core/io/single-flight.js';
 
-test('who asks during the work gets what is newer than the question, with all others', async () => {
+test('callers that arrive during a singleFlight run share one fresh run', async () => {
   let [count, state] = [0, 'old'];
   const ask = singleFlight(async () => {
     count += 1;

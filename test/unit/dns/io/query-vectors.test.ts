@@ -1,6 +1,6 @@
 /**
- * Queries of the golden data, sent to a real server with a scripted resolver behind it. Where this
- * version answers otherwise, the list below says how and why.
+ * Replays DNS queries recorded from Weave Net 2 against a real server with a scripted upstream
+ * resolver. `DIFFERENCES` lists the responses that intentionally differ, with the reason for each.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -49,12 +49,15 @@ const rcodeIs =
   ({ rcode: is }: Answered): void =>
     assert.equal(is, rcode);
 
-/** Negative answers are ours to give and say for how long they hold. */
+/**
+ * Asserts that a response is an authoritative negative answer with an SOA record that gives its
+ * TTL.
+ */
 function assertNegative(answer: Answered, rcode: string): void {
   assert.equal(answer.rcode, rcode);
   assert.equal(answer.flag_aa, true);
   assert.deepEqual(answer.answers, []);
-  assert.match(textOf(first(answer.authorities)), /\t1\tIN\tSOA\t/);
+  assert.match(formatRecord(first(answer.authorities)), /\t1\tIN\tSOA\t/);
 }
 
 const negative = (why: string, rcode: string): Difference => ({
@@ -77,7 +80,7 @@ const FORWARDED: Difference = {
   why: 'a reverse zone that is not ours is the business of others',
   check: (answer) => {
     assert.equal(answer.rcode, 'NOERROR');
-    assert.match(textOf(first(answer.answers)), /192\.0\.2\.1$/);
+    assert.match(formatRecord(first(answer.answers)), /192\.0\.2\.1$/);
   },
 };
 
@@ -115,13 +118,15 @@ function first(records: readonly Answer[] | undefined): Answer {
   return record;
 }
 
-function textOf(answer: Answer): string {
+function formatRecord(answer: Answer): string {
   const { name, type } = answer;
   const { ttl, data } = answer as { readonly ttl?: number; readonly data?: unknown };
   return `${name}.\t${ttl}\tIN\t${type}\t${data}${type === 'PTR' ? '.' : ''}`;
 }
 
-test('queries of the golden data', { timeout: 120_000 }, async (t) => {
+test('DNS responses match Weave Net 2 except for the documented differences', {
+  timeout: 120_000,
+}, async (t) => {
   const upstream = await ScriptedUpstream.start();
   t.after(() => upstream.close());
   const rig = await ServerRig.start(t, {
@@ -148,13 +153,13 @@ test('queries of the golden data', { timeout: 120_000 }, async (t) => {
       unused.delete(vector.name);
       const difference = DIFFERENCES[vector.name];
       if (difference !== undefined) difference.check(decodeAnswer(answer), answer.length);
-      else assertAsOriginal(decodeAnswer(answer), vector, upstream);
+      else assertMatchesLegacy(decodeAnswer(answer), vector, upstream);
     });
   }
   assert.deepEqual([...unused], []);
 });
 
-function assertAsOriginal(
+function assertMatchesLegacy(
   answer: Answered,
   { response, upstream_queries: asked }: QueryVector,
   upstream: ScriptedUpstream,
@@ -168,7 +173,7 @@ function assertAsOriginal(
     assert.equal(answer[`flag_${flag}`], response[flag], flag);
   }
   if (response.answers_sorted !== undefined) {
-    assert.deepEqual((answer.answers ?? []).map(textOf).sort(), response.answers_sorted);
+    assert.deepEqual((answer.answers ?? []).map(formatRecord).sort(), response.answers_sorted);
   }
   const [sent] = upstream.queries;
   const [wanted] = asked;
@@ -177,14 +182,14 @@ function assertAsOriginal(
   assert.equal(sent?.qtype, wanted?.qtype);
 }
 
-test('the TTL is the configured one', async (t) => {
+test('DNS answers use the configured TTL', async (t) => {
   const rig = await ServerRig.start(t, { ttlSeconds: 30 });
   rig.names.table.merge(vectors.entries.map(fromVector));
   const { answers } = await rig.ask('one.weave.local');
-  assert.equal(textOf(first(answers)), 'one.weave.local.\t30\tIN\tA\t10.32.0.1');
+  assert.equal(formatRecord(first(answers)), 'one.weave.local.\t30\tIN\tA\t10.32.0.1');
 });
 
-test('resolv.conf is parsed as by the original', () => {
+test('resolv.conf is parsed the same way as in Weave Net 2', () => {
   for (const { text, servers } of vectors.resolv_conf.slice(1, 5)) {
     assert.deepEqual(nameServersOf(text ?? ''), servers);
   }

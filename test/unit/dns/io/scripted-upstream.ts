@@ -1,6 +1,7 @@
 /**
- * A resolver that behaves by the name it is asked for, on one port for UDP and TCP. Otherwise it
- * answers everything with 192.0.2.1, like the one that the golden data was made with.
+ * A fake upstream DNS resolver on one UDP and TCP port. The first label of the query name selects
+ * its behaviour. By default it answers 192.0.2.1, like the resolver used to record the test
+ * vectors.
  */
 import { createSocket, type Socket as UdpSocket } from 'node:dgram';
 import { createServer, type Server } from 'node:net';
@@ -20,7 +21,7 @@ const OTHER_QUESTION = { name: 'other.example', type: 'A' } as const;
 
 export class ScriptedUpstream {
   readonly queries: UpstreamQuery[] = [];
-  /** Milliseconds before each answer. */
+  /** Delay before each response. */
   delayMs = 0;
   readonly #udp: UdpSocket;
   readonly #tcp: Server;
@@ -88,7 +89,7 @@ export class ScriptedUpstream {
       ttl: 60,
       data: `192.0.2.${word === 'many' || word === 'huge' ? i : 1}`,
     }));
-    // Somebody else guessed the id, but not the question.
+    // Simulate a spoofed response that has the right ID but the wrong question section.
     if (word === 'forged') send(encode({ type: 'response', id, questions: [OTHER_QUESTION] }));
     const answer = encode({
       type: 'response',

@@ -1,4 +1,4 @@
-/** A DNS server on a port of loopback with names, resolvers and clients of a test. */
+/** Test fixture that runs a DNS server on a loopback port and sends queries to it. */
 import { createSocket } from 'node:dgram';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { connect } from 'node:net';
@@ -72,7 +72,7 @@ export class ServerRig {
     writeFileSync(this.resolvConfPath, servers.map((one) => `nameserver ${one}\n`).join(''));
   }
 
-  /** @returns null if nothing came. */
+  /** Sends a query over UDP. Returns the response, or null on timeout. */
   udp(query: Uint8Array, timeoutMs = ANSWER_TIMEOUT_MS): Promise<Buffer | null> {
     return new Promise((resolve, reject) => {
       const socket = createSocket('udp4');
@@ -88,7 +88,7 @@ export class ServerRig {
     });
   }
 
-  /** @returns null if the connection ended without an answer. */
+  /** Sends a query over TCP. Returns the response, or null if the connection closes first. */
   tcp(query: Uint8Array): Promise<Buffer | null> {
     return new Promise((resolve) => {
       const socket = connect(this.server.port, '127.0.0.1');
@@ -131,7 +131,7 @@ export class ServerRig {
   }
 }
 
-/** The codec reads more of the header than its types tell. */
+/** A decoded DNS response, including header fields that the codec's type declarations omit. */
 export type Answered = DecodedPacket & { readonly rcode: string; readonly opcode: string };
 
 export const decodeAnswer = (bytes: Buffer): Answered => decode(bytes) as Answered;

@@ -1,4 +1,7 @@
-/** The server with real sockets: limits, bad queries, resolvers that fail, clients that flood. */
+/**
+ * Tests the DNS server over real sockets: limits, malformed queries, failing upstream resolvers and
+ * floods.
+ */
 import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
 import { syncBuiltinESMExports } from 'node:module';
@@ -17,14 +20,17 @@ import { waitFor } from '../../../support/wait.js';
 import { ScriptedUpstream } from './scripted-upstream.js';
 import { decodeAnswer, ServerRig } from './server-rig.js';
 
-/** Of Ethernet. */
+/** Largest UDP payload that fits in a 1500-byte Ethernet MTU. */
 const MAX_PACKET_BYTES = 1472;
 const QUESTION = '03777777076578616d706c650000010001';
 
 const query = (name: string, id = 7): Buffer =>
   encode({ type: 'query', id, flags: 0x0100, questions: [{ name, type: 'A' }] });
 
-/** @param timeoutMs generous: a busy machine may stop this process for more than a second. */
+/**
+ * Starts a DNS server with a scripted upstream resolver. The default timeout is generous because a
+ * loaded host can stall this process for over a second.
+ */
 async function withUpstream(t: Parameters<typeof ServerRig.start>[0], timeoutMs = 5000) {
   const upstream = await ScriptedUpstream.start();
   t.after(() => upstream.close());
@@ -36,7 +42,7 @@ async function withUpstream(t: Parameters<typeof ServerRig.start>[0], timeoutMs 
   return { upstream, rig };
 }
 
-test('malformed queries get an error code or no answer, and are counted', async (t) => {
+test('malformed DNS queries are counted and either dropped or answered with an error code', async (t) => {
   const rig = await ServerRig.start(t);
   const cases: readonly (readonly [string, string, string | null])[] = [
     ['a name that points to itself', `123401000001000000000000c00c00010001`, 'FORMERR'],
@@ -78,7 +84,7 @@ test('malformed queries get an error code or no answer, and are counted', async 
   assert.equal(rig.server.status().counts.drops['too-large'], 1);
 });
 
-test('questions between bad packets are answered, and every packet is counted', async (t) => {
+test('the DNS server answers valid queries among fuzzed packets and counts every packet', async (t) => {
   const { rig } = await withUpstream(t, 100);
   rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
   const client = createSocket('udp4');
@@ -103,7 +109,7 @@ test('questions between bad packets are answered, and every packet is counted', 
   assert.equal(rig.server.status().counts.drops.fault, 0, rig.logged.join('\n'));
 });
 
-test('error responses are limited in rate, answers are not', async (t) => {
+test('DNS error responses are rate-limited, but normal answers are not', async (t) => {
   const rig = await ServerRig.start(t);
   rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
   const bad = fromHex('123401000001000000000000c00c00010001');
@@ -117,7 +123,7 @@ test('error responses are limited in rate, answers are not', async (t) => {
   assert.equal((await rig.ask('one.weave.local')).rcode, 'NOERROR');
 });
 
-test('many clients with the same question get each its own answer', async (t) => {
+test('concurrent identical DNS queries each get their own response', async (t) => {
   const { upstream, rig } = await withUpstream(t);
   upstream.delayMs = 200;
   const ids = Array.from({ length: 50 }, (_, i) => i + 1);
@@ -130,8 +136,8 @@ test('many clients with the same question get each its own answer', async (t) =>
   assert.deepEqual([forwarded, upstreamFailures.timeout], [50, 0]);
 });
 
-test('one client cannot occupy all pending questions', async (t) => {
-  // All questions have to arrive before the first one has failed.
+test('one client cannot use up all slots for forwarded DNS queries', async (t) => {
+  // Use a long timeout so that all queries arrive before the first one times out.
   const { rig } = await withUpstream(t, 4000);
   const client = createSocket('udp4');
   t.after(() => client.close());
@@ -142,7 +148,7 @@ test('one client cannot occupy all pending questions', async (t) => {
   }
   await waitFor('refusals', 3000, () => rig.server.status().counts.upstreamFailures.overload >= 44);
   assert.ok(rcodes.every((rcode) => rcode === 'REFUSED'));
-  // The others hear of the silence, and the places are free again.
+  // The remaining queries time out with SERVFAIL, which frees their slots.
   await waitFor('failures', 20_000, () => {
     const { queries } = rig.server.status().counts;
     return queries.some(({ rcode, count }) => rcode === 'SERVFAIL' && count === 256);
@@ -150,7 +156,7 @@ test('one client cannot occupy all pending questions', async (t) => {
   assert.equal((await rig.ask('www.example')).rcode, 'NOERROR');
 });
 
-test('the second resolver is used if the first is slow, refuses, or is not reachable', async (t) => {
+test('DNS forwarding falls back to the second resolver if the first is slow or refuses the query', async (t) => {
   const slow = await ScriptedUpstream.start();
   const good = await ScriptedUpstream.start('127.0.0.2', slow.port);
   t.after(() => Promise.all([slow.close(), good.close()]));
@@ -164,14 +170,14 @@ test('the second resolver is used if the first is slow, refuses, or is not reach
   assert.equal(good.queries.length, 1);
   await rig.ask('again.example');
   assert.equal(slow.queries.length, 1, 'the slow one comes last now');
-  // Refused by one, the other is asked; when both refuse, that is the answer.
+  // A query refused by one resolver is sent to the other. If both refuse, the client gets REFUSED.
   slow.delayMs = 0;
   assert.equal((await rig.ask('refused.example')).rcode, 'REFUSED');
   for (const { queries } of [slow, good]) assert.equal(queries.at(-1)?.qname, 'refused.example.');
   assert.equal((await rig.ask('forged.example')).answers?.length, 1);
 });
 
-test('an answer too large for UDP is fetched over TCP if the client accepts its size', async (t) => {
+test('a truncated upstream response is retried over TCP if the client advertises a large EDNS buffer', async (t) => {
   const { rig } = await withUpstream(t);
   const opt = {
     type: 'OPT' as const,
@@ -187,21 +193,21 @@ test('an answer too large for UDP is fetched over TCP if the client accepts its 
   assert.deepEqual([roomy.flag_tc, roomy.answers?.length], [false, 1]);
   const plain = await rig.ask('trunc.example');
   assert.deepEqual([plain.flag_tc, plain.answers?.length], [true, 0]);
-  // Larger than what the client takes: it is told to use TCP, where all arrives.
+  // A response too large for the client is truncated, and the client gets all of it over TCP.
   const huge = await rig.ask('huge.example');
   assert.deepEqual([huge.flag_tc, huge.answers?.length, huge.rcode], [true, 0, 'NOERROR']);
   assert.equal((await rig.ask('huge.example', 'A', {}, 'tcp')).answers?.length, 80);
 });
 
-test('a resolver that this host has no way to costs nothing but its answer', async (t) => {
-  // What connect(2) refuses at once, as it does without a route.
+test('an unroutable upstream resolver causes SERVFAIL without crashing the DNS server', async (t) => {
+  // connect(2) fails immediately for this address, as it does when there is no route.
   const rig = await ServerRig.start(t, { upstreams: ['fe80::1'] });
   assert.deepEqual(rig.server.status().upstreams, ['fe80::1']);
   assert.equal((await rig.ask('www.example')).rcode, 'SERVFAIL');
   assert.ok(rig.server.status().counts.upstreamFailures.unreachable > 0);
 });
 
-test('resolvers over IPv6 work', async (t) => {
+test('DNS queries are forwarded to IPv6 resolvers over UDP and TCP', async (t) => {
   const upstream = await ScriptedUpstream.start('::1').catch(() => null);
   if (upstream === null) {
     t.skip('needs IPv6 on loopback');
@@ -214,7 +220,7 @@ test('resolvers over IPv6 work', async (t) => {
   }
 });
 
-test('reverse names of overlay networks are answered locally, others are forwarded', async (t) => {
+test('reverse DNS queries for overlay subnets are answered locally, and all others are forwarded', async (t) => {
   const { upstream, rig } = await withUpstream(t);
   rig.networks = ['10.32.0.0/12', '10.9.8.0/24', 'fd00:1:2::a20:0/107'].map(parseCidr);
   await rig.server.refresh();
@@ -241,7 +247,7 @@ test('reverse names of overlay networks are answered locally, others are forward
   assert.equal(await ask('0.d.f.', 'ip6'), 'NOERROR forwarded');
 });
 
-test('many queries on one connection are answered, and an idle connection is closed', async (t) => {
+test('the DNS server answers pipelined TCP queries and closes idle connections', async (t) => {
   const rig = await ServerRig.start(t);
   rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
   const socket = connect(rig.server.port, '127.0.0.1');
@@ -252,7 +258,7 @@ test('many queries on one connection are answered, and an idle connection is clo
     received += chunk.length;
   });
   const closed = new Promise((resolve) => socket.once('close', resolve));
-  // In one piece, and its last query byte by byte.
+  // Send 499 queries in one write, then the last query one byte at a time.
   socket.write(Buffer.concat(Array.from({ length: 499 }, () => framed)));
   for (const byte of framed) socket.write(Buffer.from([byte]));
   const answerBytes = 2 + message.length + 16;
@@ -265,7 +271,7 @@ test('many queries on one connection are answered, and an idle connection is clo
   assert.ok(performance.now() - startedMs < 30_000);
 });
 
-test('an address that is taken is named with the cause, and used once it is free', async (t) => {
+test('the DNS server reports why it cannot bind an address, and binds it once it is free', async (t) => {
   const other = createSocket('udp4');
   await new Promise<void>((resolve) => other.bind(0, '127.0.0.1', resolve));
   const { port } = other.address();
@@ -283,7 +289,7 @@ test('an address that is taken is named with the cause, and used once it is free
   }
 });
 
-test('an unreadable resolv.conf is logged once, and our own address is ignored', async (t) => {
+test('the DNS server logs an unreadable resolv.conf once and ignores invalid nameserver entries', async (t) => {
   const rig = await ServerRig.start(t, { resolvConfPath: '/nonexistent/resolv.conf' });
   assert.equal(rig.logged.filter((line) => line.includes('unable to read')).length, 1);
   assert.deepEqual(rig.server.status().upstreams, []);
@@ -295,7 +301,7 @@ test('an unreadable resolv.conf is logged once, and our own address is ignored',
   await delay(0);
 });
 
-test('names are served while the addresses of this host cannot be read', async (t) => {
+test('the DNS server keeps answering when listing network interfaces fails', async (t) => {
   const rig = await ServerRig.start(t, { listen: { host: null, port: 0 } });
   rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
   const before = rig.server.status().addresses;

@@ -1,4 +1,7 @@
-/** Payloads of names: byte for byte the original's, and what is tolerated in those of others. */
+/**
+ * Tests that DNS gossip payloads match Weave Net 2 byte for byte, and that payloads from other
+ * encoders are accepted.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
@@ -31,7 +34,7 @@ interface GossipVectors {
 const { cases, other_encoders: others } = loadVectors<GossipVectors>('dns-gossip.json');
 
 for (const { name, hex, wire, after_decode_sorted: inLists } of cases) {
-  test(`payload of the original: ${name}`, () => {
+  test(`DNS gossip encoding matches Weave Net 2: ${name}`, () => {
     const entries = wire.entries.map(fromVector);
     const decoded = addressCodec.decode(fromHex(hex));
     assert.deepEqual(decoded, { timestamp: wire.timestamp, entries, unusable: 0 });
@@ -49,20 +52,20 @@ for (const { name, hex, wire, after_decode_sorted: inLists } of cases) {
 }
 
 for (const { name, hex, wire } of others) {
-  test(`payload of another encoder: ${name}`, () => {
+  test(`DNS gossip from a different gob encoder is decoded: ${name}`, () => {
     const { timestamp, entries } = addressCodec.decode(fromHex(hex));
     assert.deepEqual({ timestamp, entries }, { ...wire, entries: wire.entries.map(fromVector) });
   });
 }
 
-test('entries that exceed a limit are skipped and counted, the others are decoded', () => {
+test('the DNS gossip decoder skips and counts oversized entries and decodes the rest', () => {
   const good = entry();
   const long = entry({ hostname: `${'a'.repeat(255)}.` });
   const payload = addressCodec.encode({ timestamp: 5, entries: [long, good] });
   assert.deepEqual(addressCodec.decode(payload), { timestamp: 5, entries: [good], unusable: 1 });
 });
 
-test('malformed payloads are errors', () => {
+test('the DNS gossip decoder rejects malformed payloads', () => {
   for (const bytes of [[], [1], [0xff, 0xff], [3, 4, 0, 1]]) {
     assert.throws(() => addressCodec.decode(Uint8Array.from(bytes)), DecodeError);
   }

@@ -1,4 +1,4 @@
-/** Plans for the bridge, from the links of a host. */
+/** Tests planning the bridge setup from the host's existing interfaces. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -27,14 +27,14 @@ function plan(
   );
 }
 
-test('a host without a bridge gets one with the default MTU', () => {
+test('a missing bridge is created with the default MTU', () => {
   const { changes, adopted, mtuBytes } = plan([]);
   assert.equal(adopted, false);
   assert.equal(mtuBytes, 1376);
   assert.deepEqual(changes, [{ addBridge: 'weave', mac: PEER_MAC, mtu: 1376 }]);
 });
 
-test('an existing bridge keeps its MTU unless another is given or it exceeds the maximum', () => {
+test('an existing bridge keeps its MTU unless one is configured or it exceeds the maximum', () => {
   assert.equal(plan([bridgeLink()]).mtuBytes, 1500);
   assert.equal(plan([bridgeLink()], 1400).mtuBytes, 1400);
   const huge = plan([bridgeLink({ mtu: 65535 })]);
@@ -43,7 +43,7 @@ test('an existing bridge keeps its MTU unless another is given or it exceeds the
   assert.deepEqual(huge.warnings, []);
 });
 
-test('settings of an existing bridge', () => {
+test('an existing bridge is reconfigured only if STP or the multicast querier is enabled', () => {
   assert.deepEqual(plan([bridgeLink()]).changes, []);
   for (const option of ['stp', 'multicastQuerier']) {
     assert.deepEqual(plan([bridgeLink({ [option]: true })]).changes, [{ openBridge: 'weave' }]);
@@ -51,12 +51,13 @@ test('settings of an existing bridge', () => {
   assert.deepEqual(plan([bridgeLink({ multicastSnooping: true })]).changes, []);
 });
 
-test('workloads without a bridge are connected to the new one', () => {
+test('orphaned workload ports are attached to a newly created bridge', () => {
   const { changes } = plan([
     link({ name: 'vethwepl0000001', kind: 'veth', alias: 'cni:weave:pod:eth0' }),
     link({ name: 'vethwepl0000002', master: 'other', kind: 'veth' }),
     link({ name: 'veth1', kind: 'veth' }),
-    // Containers on networks of Docker, and the other end of one that is about to start.
+    // Two ports of Docker containers, and the container-side veth of a container that is about to
+    // start.
     link({ name: 'vethwed1234abcd', kind: 'veth' }),
     link({ name: 'vethwl1234abcde', kind: 'veth' }),
     link({ name: 'vethweg1234abcd', kind: 'veth' }),
@@ -72,7 +73,7 @@ test('workloads without a bridge are connected to the new one', () => {
   );
 });
 
-test("the original's port goes, unless it belongs to another bridge", () => {
+test('the Weave Net 2 router port is removed unless it belongs to another bridge', () => {
   const port = (master: string | null, other: string): LinkState =>
     link({
       name: 'vethwe-bridge',
@@ -91,7 +92,7 @@ test("the original's port goes, unless it belongs to another bridge", () => {
   assert.deepEqual(plan([port('other', 'vethwe-pcap')]).removed, []);
 });
 
-test('other devices of the same name and running routers are refused', () => {
+test('bridge setup fails if another device has the same name or another router is running', () => {
   const code = (wanted: string) => (error: { code: string }) => error.code === wanted;
   const kind = (other: string) => [bridgeLink({ kind: other })];
   assert.throws(() => plan(kind('openvswitch')), code('bridge-type-differs'));
@@ -100,28 +101,28 @@ test('other devices of the same name and running routers are refused', () => {
   const tap = link({ name: 'vethwe-tap', carrier: true });
   assert.throws(() => plan([tap]), code('router-running'));
   plan([tap], null, { ownsTap: true });
-  // A persistent device that nobody holds open has no carrier.
+  // A persistent TAP device has no carrier unless a process has it open.
   plan([link({ name: 'vethwe-tap', carrier: false })]);
   const capture = link({ name: 'vethwe-pcap' });
   assert.throws(() => plan([capture], null, { isCaptured: () => true }), code('router-running'));
   plan([capture]);
 });
 
-test('the address of the bridge is set only while it is not its own', () => {
+test('the bridge MAC address is set only if it is wrong or may be inherited from a port', () => {
   const options = { bridge: 'weave', peerMac: PEER_MAC };
   const set = [{ setLink: 'weave', mac: PEER_MAC }];
   assert.deepEqual(pinMac(options, []), set);
   assert.deepEqual(pinMac(options, [bridgeLink({ mac: '82:00:00:00:00:99' })]), set);
   assert.deepEqual(pinMac(options, [bridgeLink()]), set, 'it would take that of its first port');
   const port = link({ name: 'vethwepl1', mac: '82:00:00:00:00:77', master: 'weave' });
-  // The kernel forgets the neighbours of the host each time.
+  // Setting the MAC address flushes the host's neighbour cache, so it must not be set needlessly.
   assert.deepEqual(pinMac(options, [bridgeLink(), port]), []);
   const source = { ...port, mac: PEER_MAC };
   assert.deepEqual(pinMac(options, [bridgeLink(), source]), set, 'it is that of a port');
   assert.deepEqual(pinMac({ ...options, peerMac: '83:00:00:00:00:01' }, []), []);
 });
 
-test('the kernel remembers more neighbours than by default, never fewer than it did', () => {
+test('the neighbour table limits are raised above the defaults and never lowered', () => {
   const raised = (thresh2: string | null, thresh3: string | null): string[] =>
     roomForNeighbours((key) => (key.endsWith('2') ? thresh2 : thresh3)).map((pair) =>
       pair.join(' '),

@@ -1,4 +1,7 @@
-/** Nothing counts as gone because a process has just ended, or this host lacks resources. */
+/**
+ * Tests that a workload is not reported as gone just because one of its processes exited or the
+ * host ran out of resources.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RequestError, SysError } from '../../../../core/errors.js';
@@ -11,7 +14,10 @@ import { link } from '../linux/links.js';
 
 const EMFILE = new SysError('open', 24, 'EMFILE');
 
-/** One workload. @param open whether the process is still there; may throw. */
+/**
+ * Creates a fake host with one workload. `open` returns whether a process still exists, and may
+ * throw.
+ */
 function rig(open: (pid: string) => boolean) {
   const port = link({
     index: 5,
@@ -22,7 +28,10 @@ function rig(open: (pid: string) => boolean) {
     peerNetnsId: 0,
   });
   const bridge = link({ index: 3, name: 'weave', kind: 'bridge' });
-  /** A health check with a lower number than the workload, since numbers begin anew some day. */
+  /**
+   * The first listing returns a short-lived health check process. PIDs wrap around, so its PID can
+   * be lower than the workload's.
+   */
   let isChecking = true;
   const netns = {
     host: { path: null, inode: 1, close: () => {} },
@@ -47,7 +56,7 @@ function rig(open: (pid: string) => boolean) {
   return { attachments: new Attachments(required, modules), modules };
 }
 
-test('a workload is found by another process if the first has just ended', async () => {
+test('a workload is found through another of its processes if the first one has exited', async () => {
   const { attachments } = rig((pid) => pid === '4000');
   assert.deepEqual(
     (await attachments.list()).map(({ portName }) => portName),
@@ -55,7 +64,7 @@ test('a workload is found by another process if the first has just ended', async
   );
 });
 
-test('without file descriptors there is no list, and nobody counts as dead', async () => {
+test('listing workloads fails on EMFILE instead of reporting them as dead', async () => {
   const { attachments, modules } = rig(() => {
     throw EMFILE;
   });
@@ -63,7 +72,7 @@ test('without file descriptors there is no list, and nobody counts as dead', asy
   assert.equal(targetExists('/run/containers/c1/net', modules.netns), true);
 });
 
-test('each of many namespaces is asked once, and others get their turn meanwhile', async () => {
+test('listing many workloads queries each namespace once and yields to the event loop', async () => {
   const count = 300;
   const indexes = Array.from({ length: count }, (_, index) => index);
   const ports = indexes.map((index) =>
@@ -72,7 +81,7 @@ test('each of many namespaces is asked once, and others get their turn meanwhile
       name: `vethwepl${index}`,
       kind: 'veth',
       master: 'weave',
-      // The last namespace is that of the first port.
+      // Ports and namespaces are listed in opposite order.
       peerIndex: 2,
       peerNetnsId: count - index,
     }),

@@ -1,4 +1,6 @@
-/** Which ports get every group, and when the bridge filters again. */
+/**
+ * Tests which bridge ports receive all multicast groups, and when multicast snooping is re-enabled.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { MulticastSnooping } from '../../../../host/bridge/multicast-snooping.js';
@@ -7,12 +9,12 @@ import { link } from '../linux/links.js';
 const bridge = (multicastSnooping: boolean) => ({ name: 'weave', multicastSnooping });
 const ON = [{ setBridge: 'weave', snoopsMulticast: true }];
 
-test('only workloads attached by this version miss groups that they have not reported', () => {
+test('the TAP device, VMs and legacy workloads receive all multicast groups despite snooping', () => {
   const port = (name: string, alias = '') => link({ name, alias, master: 'weave' });
   const links = [
     port('vethwe-tap'),
     port('vethwepl0000001', 'web'),
-    // Of Weave Net 2.
+    // A port created by Weave Net 2.
     port('vethwepl4711'),
     port('vethwed1234abcd'),
     port('vnet0'),
@@ -28,7 +30,7 @@ test('only workloads attached by this version miss groups that they have not rep
   );
 });
 
-test('after the kernel has turned it off, the bridge filters again once it has forgotten all', () => {
+test('multicast snooping is re-enabled five minutes after the kernel disables it', () => {
   const filter = new MulticastSnooping();
   assert.deepEqual(filter.review(bridge(false), [], 0), []);
   assert.deepEqual(filter.review(bridge(false), [], 300_000), ON);

@@ -1,21 +1,21 @@
-/** Tables of the packet filter under a fake clock: order of transactions, repairs, retries. */
+/** Tests the nftables enforcer with a fake clock: transaction ordering, repairs and retries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Enforcer, type EnforcerAction } from '../../../../host/firewall/enforcer.js';
 
-interface Rig {
+interface Fixture {
   readonly enforcer: Enforcer<number>;
-  /** What the cluster wants, as a number. */
+  /** The desired state, represented by a number. */
   wanted: number;
-  readonly told: string[];
+  readonly events: string[];
   nowMs: number;
-  /** Moves the clock on until something is to be done. */
+  /** Advances the clock until the enforcer has an action, and returns that action. */
   next(): EnforcerAction | null;
 }
 
-function rig(): Rig {
-  const told: string[] = [];
-  const self: Rig = {
+function createFixture(): Fixture {
+  const events: string[] = [];
+  const self: Fixture = {
     enforcer: new Enforcer<number>(
       {
         start: () => -1,
@@ -26,15 +26,15 @@ function rig(): Rig {
       {
         applied: ({ full, waitedMs }) => {
           const what = full === null ? 'none' : full ? 'full' : 'change';
-          told.push(`${what} ${waitedMs}`);
+          events.push(`${what} ${waitedMs}`);
         },
-        failed: ({ code }) => told.push(`failed ${code}`),
-        repaired: ({ sinceMs }) => told.push(`repaired ${sinceMs}`),
+        failed: ({ code }) => events.push(`failed ${code}`),
+        repaired: ({ sinceMs }) => events.push(`repaired ${sinceMs}`),
       },
       3,
     ),
     wanted: 1,
-    told,
+    events,
     nowMs: 1000,
     next: () => {
       for (let due = self.enforcer.nextTimeout(); due !== null; due = self.enforcer.nextTimeout()) {
@@ -48,21 +48,21 @@ function rig(): Rig {
   return self;
 }
 
-/** The tables are laid, and their fingerprint is known. */
-function enforcing(): Rig {
-  const r = rig();
+/** Returns a fixture whose tables have been applied and fingerprinted. */
+function enforcing(): Fixture {
+  const r = createFixture();
   r.enforcer.handleFound(true, r.nowMs);
   r.enforcer.handleSynced(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 1' });
   r.enforcer.handleApplied(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'read' });
   r.enforcer.handleRead('laid', r.nowMs);
-  r.told.length = 0;
+  r.events.length = 0;
   return r;
 }
 
-test('tables of an earlier run stay until the full state is known', () => {
-  const r = rig();
+test('nftables rules from the previous run are kept until the full state is known', () => {
+  const r = createFixture();
   r.enforcer.handleFound(true, r.nowMs);
   r.enforcer.handleChange(r.nowMs);
   assert.equal(r.enforcer.nextTimeout()?.reason, 'check');
@@ -70,8 +70,8 @@ test('tables of an earlier run stay until the full state is known', () => {
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 1' });
 });
 
-test('without tables the start rules come first, in full', () => {
-  const r = rig();
+test('the startup ruleset is applied first if no nftables tables exist', () => {
+  const r = createFixture();
   r.enforcer.handleFound(false, r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all -1' });
   r.enforcer.handleApplied(r.nowMs);
@@ -79,20 +79,20 @@ test('without tables the start rules come first, in full', () => {
   assert.deepEqual(r.next(), { kind: 'apply', change: '-1 to 1' });
 });
 
-test('start rules that somebody removes before the full state is known come back', () => {
-  const r = rig();
+test('the startup ruleset is restored if it is removed before the full state is known', () => {
+  const r = createFixture();
   r.enforcer.handleFound(true, r.nowMs);
   r.enforcer.handleTouched(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'read' });
   r.enforcer.handleRead('', r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all -1' });
-  // Nor may others change them.
+  // The rules are also restored if another program modifies them.
   r.enforcer.handleApplied(r.nowMs);
   r.enforcer.handleTouched(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all -1' });
 });
 
-test('a stream of changes delays none of them', () => {
+test('a continuous stream of changes does not postpone the next nftables transaction', () => {
   const r = enforcing();
   r.enforcer.handleChange(2000);
   for (let ms = 2000; ms < 2003; ms++) {
@@ -101,7 +101,7 @@ test('a stream of changes delays none of them', () => {
     assert.equal(r.enforcer.pollAction(ms), null);
   }
   assert.deepEqual(r.enforcer.pollAction(2003), { kind: 'apply', change: '1 to 4' });
-  // What changes while a transaction is in flight goes into the next one.
+  // Changes made while a transaction is in flight go into the next transaction.
   r.wanted = 9;
   r.enforcer.handleChange(2010);
   assert.equal(r.enforcer.nextTimeout(), null);
@@ -109,19 +109,19 @@ test('a stream of changes delays none of them', () => {
   assert.equal(r.enforcer.isSettled, false);
   assert.deepEqual(r.enforcer.pollAction(2020), { kind: 'apply', change: '4 to 9' });
   r.enforcer.handleApplied(2030);
-  assert.deepEqual(r.told, ['change 20', 'change 20']);
+  assert.deepEqual(r.events, ['change 20', 'change 20']);
   assert.equal(r.enforcer.isSettled, true);
 });
 
-test('a change that alters no rule runs nothing', () => {
+test('a change that affects no rule triggers no nftables transaction', () => {
   const r = enforcing();
   r.enforcer.handleChange(2000);
   assert.equal(r.enforcer.pollAction(2003), null);
   assert.equal(r.enforcer.isSettled, true);
-  assert.deepEqual(r.told, ['none 3']);
+  assert.deepEqual(r.events, ['none 3']);
 });
 
-test('a refused change is followed by a full one at once, and by others later each time', () => {
+test('a failed incremental update is retried immediately as a full update, then with backoff', () => {
   const r = enforcing();
   r.wanted = 2;
   r.enforcer.handleChange(r.nowMs);
@@ -135,9 +135,9 @@ test('a refused change is followed by a full one at once, and by others later ea
   const waits = starts.slice(1).map((at, index) => at - (starts[index] as number));
   assert.deepEqual(waits.slice(0, 4), [0, 100, 200, 400]);
   assert.equal(waits.at(-1), 10_000);
-  assert.equal(r.told.length, 13);
+  assert.equal(r.events.length, 13);
   assert.match(String(r.enforcer.fault), /no/);
-  // Somebody waits for a change.
+  // A caller that is waiting for a change bypasses the backoff.
   r.wanted = 3;
   r.enforcer.handleAwaited(r.nowMs);
   assert.deepEqual(r.enforcer.pollAction(r.nowMs), { kind: 'apply', change: 'all 3' });
@@ -145,7 +145,7 @@ test('a refused change is followed by a full one at once, and by others later ea
   assert.equal(r.enforcer.fault, null);
 });
 
-test('foreign work is looked at, and repaired in full only if something differs', () => {
+test('after an external nftables change, the rules are reapplied only if they differ', () => {
   const r = enforcing();
   r.nowMs = 5000;
   r.enforcer.handleTouched(5000);
@@ -158,10 +158,10 @@ test('foreign work is looked at, and repaired in full only if something differs'
   r.enforcer.handleRead('other', 6010);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 1' });
   r.enforcer.handleApplied(6030);
-  assert.equal(r.told.at(-1), 'repaired 30');
+  assert.equal(r.events.at(-1), 'repaired 30');
 });
 
-test('right after a transaction, any foreign work is damage', () => {
+test('an external nftables change right after a transaction always triggers a repair', () => {
   const r = enforcing();
   const change = (): void => {
     r.wanted += 1;
@@ -173,16 +173,17 @@ test('right after a transaction, any foreign work is damage', () => {
   r.enforcer.handleTouched(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 2' });
   r.enforcer.handleApplied(r.nowMs);
-  // Also if it came before the fingerprint was read, which has it already.
+  // The same applies to a change during the fingerprint read, because the fingerprint may include
+  // it.
   assert.deepEqual(r.next(), { kind: 'read' });
   r.enforcer.handleTouched(r.nowMs);
   r.enforcer.handleRead('with foreign work', r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 2' });
   r.enforcer.handleApplied(r.nowMs);
-  assert.equal(r.told.filter((line) => line.startsWith('repaired')).length, 2);
+  assert.equal(r.events.filter((line) => line.startsWith('repaired')).length, 2);
 });
 
-test('tables that change are read once they have been quiet for a second', () => {
+test('the nftables fingerprint is read only after one second without changes', () => {
   const r = enforcing();
   const reads: number[] = [];
   let changedMs = 0;
@@ -208,7 +209,7 @@ test('tables that change are read once they have been quiet for a second', () =>
   assert.ok((reads[0] ?? 0) >= 1000 && (reads[0] ?? 0) < 1010, `${reads}`);
 });
 
-test('a fight with another program is slowed down', () => {
+test('repairs are rate-limited when another program keeps changing the nftables rules', () => {
   const r = enforcing();
   r.nowMs = 5000;
   const repairs: number[] = [];
@@ -227,7 +228,7 @@ test('a fight with another program is slowed down', () => {
   }
 });
 
-test('a repair that fails is still counted once it succeeds', () => {
+test('a failed nftables repair is reported as a repair once its retry succeeds', () => {
   const r = enforcing();
   r.enforcer.handleTouched(r.nowMs);
   r.next();
@@ -236,19 +237,19 @@ test('a repair that fails is still counted once it succeeds', () => {
   r.enforcer.handleApplyFailed(new Error('no'), r.nowMs);
   r.next();
   r.enforcer.handleApplied(r.nowMs);
-  assert.deepEqual(r.told.map((line) => line.split(' ')[0]).slice(-3), [
+  assert.deepEqual(r.events.map((line) => line.split(' ')[0]).slice(-3), [
     'failed',
     'full',
     'repaired',
   ]);
 });
 
-test('the tables are checked now and then without any notice', () => {
+test('the nftables rules are checked periodically even without a change notification', () => {
   const r = enforcing();
   const before = r.nowMs;
   assert.deepEqual(r.next(), { kind: 'read' });
   assert.ok(r.nowMs - before <= 30_000);
-  // Nobody knows what is there, which is no reason to replace it.
+  // A failed read is retried and does not cause the tables to be replaced.
   r.enforcer.handleReadFailed(new Error('no'), r.nowMs);
   assert.deepEqual(r.next(), { kind: 'read' });
 });

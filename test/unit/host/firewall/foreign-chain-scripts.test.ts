@@ -1,4 +1,7 @@
-/** Accept rules in chains of other programs: which chains need them, and the scripts. */
+/**
+ * Tests the accept rules added to other firewalls' chains: which chains need them, and the
+ * generated scripts.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ListedChain } from '../../../../core/nftables.js';
@@ -30,7 +33,7 @@ interface Place {
   readonly drops: boolean;
 }
 const rule = (...steps: string[]) => ({ handle: 1, comment: null, digest: '', steps });
-/** Of our chain. */
+/** Returns the match expressions of the accept rules in a script. */
 const rulesIn = (script: string): string[] =>
   [...script.matchAll(/^add rule \S+ \S+ \S+ (.*) accept$/gm)].map(([, text = '']) => text);
 
@@ -40,7 +43,7 @@ function only(listing: ListedChain): ForeignChain {
   return found;
 }
 
-test('chains for what is forwarded or received are found, except our own and those whose names need quoting', () => {
+test('third-party forward and input filter chains are found, except those whose names need quoting', () => {
   const found = foreignChains([
     chain('ip', 'filter', 'FORWARD', { drops: true }),
     chain('inet', 'firewalld', 'filter_FORWARD'),
@@ -67,7 +70,7 @@ test('chains for what is forwarded or received are found, except our own and tho
   );
 });
 
-test('a chain drops by default by its policy or by an unconditional last rule', () => {
+test('a chain counts as default-deny if its policy or its unconditional last rule drops packets', () => {
   const dropping = only(chain('ip', 'filter', 'FORWARD', { drops: true }));
   const accepting = only(chain('inet', 'firewalld', 'filter_FORWARD'));
   const match = ['meta', '== eth0'];
@@ -87,7 +90,7 @@ test('a chain drops by default by its policy or by an unconditional last rule', 
   }
 });
 
-test('the script replaces our chain and what leads to it, and nothing else', () => {
+test('the script for a third-party firewall replaces only the Weave chain and the jumps to it', () => {
   const firewalld = only(chain('inet', 'firewalld', 'filter_FORWARD'));
   const wanted = {
     bridge: 'weave',
@@ -111,7 +114,7 @@ test('the script replaces our chain and what leads to it, and nothing else', () 
   ]);
 });
 
-test('one rule leads to ours, behind what is refused on purpose and before what is by default', () => {
+test('the single jump to the Weave chain must follow DOCKER-USER and precede the default drop', () => {
   const [ours, guard, drop] = [rule('jump weave/F'), rule('jump DOCKER-USER'), rule('drop')];
   const one = rule('meta', '== eth0', 'drop');
   for (const [rules, isRight] of [
@@ -127,7 +130,7 @@ test('one rule leads to ours, behind what is refused on purpose and before what 
   }
 });
 
-test('iptables chains get only rules that iptables can list; IPv6 chains only those for switched frames', () => {
+test('iptables chains get only iptables-compatible rules, and IPv6 chains only the rule for bridged traffic', () => {
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
@@ -145,7 +148,7 @@ test('iptables chains get only rules that iptables can list; IPv6 chains only th
   ]);
 });
 
-test('of what this host receives, workloads are let in with questions for names only', () => {
+test('third-party input chains get accept rules only for DNS queries from workloads', () => {
   const input = only(chain('ip', 'filter', 'INPUT', { hook: 'input' }));
   const names = ['br-lan', 'br-0a1b2c3d4e5f', 'docker_gwbridge', 'weave', 'mybr0', 'eth0'];
   const links = names.map((name) => ({ name, kind: name === 'eth0' ? '' : 'bridge' }));
@@ -167,7 +170,7 @@ test('of what this host receives, workloads are let in with questions for names 
   assert.deepEqual(rulesIn(allowanceScript(input, [], { ...wanted, dnsPort: null })), []);
 });
 
-test('workloads with IPv6 addresses need the same rules for IPv6, and neighbour discovery', () => {
+test('dual-stack workloads get IPv6 accept rules, including one for neighbour discovery', () => {
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,

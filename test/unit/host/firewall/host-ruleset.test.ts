@@ -1,4 +1,4 @@
-/** Packet-filter scripts, and the parser for listings. */
+/** Tests the generated nftables ruleset for the host. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
@@ -7,7 +7,7 @@ import { hostRuleset } from '../../../../host/firewall/host-ruleset.js';
 const bridgeMac = '82:00:00:00:00:01';
 const exposure = (cidr: string, masquerade: boolean) => ({ cidr: parseCidr(cidr), masquerade });
 
-test('traffic to ranges of this host is not masqueraded', () => {
+test('traffic to address ranges owned by this host is not masqueraded', () => {
   const input = {
     bridge: 'weave',
     bridgeMac,
@@ -19,13 +19,13 @@ test('traffic to ranges of this host is not masqueraded', () => {
   const lines = hostRuleset({ ...input, keepSourcesTo: ranges }).split('\n');
   const at = lines.indexOf(`ip daddr { ${ranges.join(', ')} } return`);
   assert.ok(at > 0 && at < lines.findIndex((line) => line.endsWith(' masquerade')));
-  // Without ranges yet, and without the option.
+  // The exemption is omitted if the host owns no ranges yet or the option is disabled.
   for (const keepSourcesTo of [[], null]) {
     assert.equal(hostRuleset({ ...input, keepSourcesTo }), hostRuleset(input));
   }
 });
 
-test('the host script replaces the whole table in one transaction', () => {
+test('the host ruleset replaces the whole nftables table in one transaction', () => {
   const script = hostRuleset({
     bridge: 'weave',
     bridgeMac,
@@ -53,20 +53,20 @@ test('the host script replaces the whole table in one transaction', () => {
   );
 });
 
-test('without a TCP port of the API there is no rule to protect it', () => {
+test('the host ruleset has no API protection rule if the API has no TCP port', () => {
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 6783, exposures: [] };
   const script = hostRuleset(input);
   assert.doesNotMatch(script, /tcp dport 678[24]/);
 });
 
-test('the rules need no expression that kernels of some distributions lack', () => {
+test('the host ruleset avoids the fib expression, which some distribution kernels lack', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [6784], meshPort: 6783 };
   const script = hostRuleset({ ...input, exposures: [exposure('10.2.1.1/24', true)] });
   assert.match(script, /tcp dport 6784 counter drop/);
   assert.doesNotMatch(script, /\bfib\b/);
 });
 
-test('only VXLAN of other hosts is not tracked, and only where connections are', () => {
+test('only VXLAN traffic to and from neighbours bypasses conntrack, and only if conntrack is in use', () => {
   const neighbours = [parseIp('192.0.2.2')];
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 6783, hasFreeVxlan: true };
   assert.doesNotMatch(hostRuleset({ ...input, neighbours, exposures: [] }), /notrack/);
@@ -80,7 +80,7 @@ test('only VXLAN of other hosts is not tracked, and only where connections are',
   assert.doesNotMatch(hostRuleset({ ...input, neighbours, exposures, ...isTracked }), /notrack/);
 });
 
-test('the kernel tracks no connections unless there is something to masquerade', () => {
+test('the host ruleset uses conntrack only if there is a subnet to masquerade', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [6784], meshPort: 6783 };
   const tracking = /type nat|masquerade|\bct /;
   for (const exposures of [[], [exposure('10.3.0.1/16', false)]]) {
@@ -91,7 +91,7 @@ test('the kernel tracks no connections unless there is something to masquerade',
   assert.match(hostRuleset({ ...input, exposures }), tracking);
 });
 
-test('neither workloads nor containers of Docker reach the port of routers', () => {
+test('workloads and Docker containers are blocked from reaching the mesh ports', () => {
   const containerBridges = ['docker0', 'br-0a1b2c3d4e5f'];
   const input = { bridge: 'br0', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
   const script = hostRuleset({ ...input, containerBridges });
@@ -120,7 +120,7 @@ test('neither workloads nor containers of Docker reach the port of routers', () 
   );
 });
 
-test('VXLAN of other hosts passes by the other rules, unless one is about it', () => {
+test('VXLAN traffic from the underlay is accepted early unless the underlay is a container bridge', () => {
   const underlay = { name: 'eth0', index: 2 };
   const input = {
     bridge: 'weave',
@@ -134,11 +134,11 @@ test('VXLAN of other hosts passes by the other rules, unless one is about it', (
   const script = hostRuleset(input);
   assert.match(script, early);
   assert.ok(script.indexOf('goto loopback') < script.search(early));
-  // The hosts are connected over a network of containers.
+  // Here the underlay interface is itself a container bridge.
   assert.doesNotMatch(hostRuleset({ ...input, containerBridges: ['eth0'] }), early);
 });
 
-test('only the router speaks to hosts in trusted subnets in the name of this one', () => {
+test('NATed and non-root traffic to mesh ports in trusted subnets is dropped', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
   assert.doesNotMatch(hostRuleset(input), /own-name/);
   const trustedSubnets = [parseCidr('10.0.0.0/8'), parseCidr('10.1.0.0/16')];
@@ -148,11 +148,11 @@ test('only the router speaks to hosts in trusted subnets in the name of this one
     'udp dport 7000-7001 ip daddr 10.1.0.0/16 goto own-name',
   ]);
   assert.match(rules, /ct status snat counter drop\nmeta skuid != 0 counter drop/);
-  // Without NAT there is no need to track connections.
+  // Without NAT, the rules do not need conntrack.
   assert.doesNotMatch(hostRuleset({ ...input, trustedSubnets }), /\bct /);
 });
 
-test('with IPv6 the same holds there, each family with its own addresses', () => {
+test('the IPv6 host ruleset mirrors the IPv4 one, and each contains only its own address family', () => {
   const input = {
     bridge: 'weave',
     bridgeMac,
@@ -172,7 +172,7 @@ test('with IPv6 the same holds there, each family with its own addresses', () =>
   assert.equal(ipv4, hostRuleset(input));
   assert.doesNotMatch(ipv4, /ip6|::/);
   assert.match(ipv6, /^add table ip6 weave\ndelete table ip6 weave\ntable ip6 weave \{/);
-  // Outside of names, nothing of the other family.
+  // The IPv6 table contains no IPv4 addresses or matches.
   assert.doesNotMatch(ipv6, /\bip (saddr|daddr|protocol)|\d+\.\d+\.\d+\.\d+|icmp /);
   const without = (text: string): string[] =>
     text.split('\n').flatMap((line) => /^(chain|type) .*/.exec(line)?.[0] ?? []);

@@ -1,4 +1,4 @@
-/** Rules written without the program `nft`. */
+/** Tests nftables rules that are written over netlink, without the `nft` binary. */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
@@ -15,7 +15,7 @@ import { addNetns, cable } from '../../sys/netns-lab.js';
 
 const handleOf = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 
-test('a workload accepts multicast from its own networks; chains of others stay', async (t) => {
+test('the multicast filter of a workload accepts only its own subnets and leaves other chains intact', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const { name, path } = addNetns(t, 'w');
   const netns = handleOf(path);
@@ -49,7 +49,7 @@ test('a workload accepts multicast from its own networks; chains of others stay'
   assert.equal(listed(), '');
 });
 
-test('a workload with rules for multicast hears who asks for its groups', async (t) => {
+test('a workload with a multicast filter still receives IGMP queries', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const [host, workload] = [addNetns(t, 'h'), addNetns(t, 'w')];
   cable(host, 'port', null, workload, 'ethwe', '10.2.1.1/24');
@@ -66,6 +66,7 @@ test('a workload with rules for multicast hears who asks for its groups', async 
     execFileSync('ip', ['netns', 'exec', workload.name, 'cat', '/proc/net/igmp'], {
       encoding: 'utf8',
     });
-  // Users, and whether a timer for the answer runs.
+  // The columns are the group address, the number of users, and whether the report timer is
+  // running.
   await waitFor('an answer', 1000, () => /030201EF +1 1:/.test(memberships()));
 });

@@ -1,4 +1,7 @@
-/** Ports of pods in this machine's kernel: which are closed, and what is known after a restart. */
+/**
+ * Tests port security for pods against the real kernel: which ports are isolated, and what state
+ * survives a restart.
+ */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { PORT_TABLE } from '../../../../api/host-resources.js';
@@ -25,7 +28,7 @@ const pod = (number: number) => ({
 const [FIRST, SECOND] = [pod(1), pod(2)];
 const BOTH = new Set([FIRST.name, SECOND.name]);
 
-class Stage {
+class Fixture {
   readonly #t: TestContext;
   readonly #lab: Lab;
   readonly #netns: string;
@@ -40,15 +43,21 @@ class Stage {
     t.after(() => this.#writer?.stop());
   }
 
-  /** A router that starts after the one before has ended. @param faults of this host's kernel. */
-  async start(present: ReadonlySet<string>, faults: Partial<NftTool> = {}): Promise<PortSecurity> {
+  /**
+   * Simulates a router restart. `overrides` replaces nftables operations in order to inject
+   * failures.
+   */
+  async start(
+    present: ReadonlySet<string>,
+    overrides: Partial<NftTool> = {},
+  ): Promise<PortSecurity> {
     await this.#writer?.stop();
     const modules = createHostModules(
       { hostNetnsPath: `/run/netns/${this.#netns}`, engines: createContainerEngines([]) },
       testEnv({ health: this.health }),
     );
     this.#t.after(() => modules.netns.host.close());
-    const adapted = { ...modules, nft: { ...modules.nft, ...faults } };
+    const adapted = { ...modules, nft: { ...modules.nft, ...overrides } };
     this.#writer = new FilterWriter(adapted);
     const options = { checksPods: true, expectNpc: true };
     const security = new PortSecurity(options, adapted, this.#writer, () => {
@@ -68,21 +77,21 @@ class Stage {
  * Returns null if the test is skipped. Recent kernels refuse rules that rewrite Ethernet headers
  * inside a user namespace.
  */
-const stageFor = (t: TestContext): Stage | null =>
-  requireNetns(t) && requireRealRoot(t) ? new Stage(t) : null;
+const createFixture = (t: TestContext): Fixture | null =>
+  requireNetns(t) && requireRealRoot(t) ? new Fixture(t) : null;
 
-test('a pod is closed until it is opened, also after a restart of the router', async (t) => {
-  const stage = stageFor(t);
-  if (stage === null) return;
-  const hooks = async (): Promise<boolean> => /priority -249/.test(await stage.table());
-  let security = await stage.start(new Set());
+test('a new pod stays isolated until its port is opened, even across a router restart', async (t) => {
+  const fixture = createFixture(t);
+  if (fixture === null) return;
+  const hooks = async (): Promise<boolean> => /priority -249/.test(await fixture.table());
+  let security = await fixture.start(new Set());
   assert.equal(await hooks(), false);
   await security.add(FIRST);
   await security.add(SECOND);
   assert.equal(await hooks(), true);
   const [first] = security.ports() ?? [];
   assert.ok(first);
-  // Another pod gets a port of that name.
+  // A different pod reuses the port name.
   await security.delete(FIRST.name);
   await security.add({ ...FIRST, pod: 'default/another' });
   security.open([first]);
@@ -91,48 +100,48 @@ test('a pod is closed until it is opened, also after a restart of the router', a
   const known = (): unknown =>
     (security.ports() ?? []).map((port) => `${port.pod} ${port.isClosed}`).sort();
   assert.deepEqual(known(), ['default/another true', 'default/pod-2 false']);
-  security = await stage.start(BOTH);
+  security = await fixture.start(BOTH);
   assert.deepEqual(known(), ['default/another true', 'default/pod-2 false']);
   assert.deepEqual(security.addressesByPort().get(SECOND.name), SECOND.addresses);
   security.open(security.ports() ?? []);
   assert.equal(await hooks(), false);
-  // One that has gone while no router ran.
-  security = await stage.start(new Set([SECOND.name]));
+  // The first pod was deleted while the router was down.
+  security = await fixture.start(new Set([SECOND.name]));
   assert.deepEqual(known(), ['default/pod-2 false']);
-  assert.equal(stage.repairs, 0);
+  assert.equal(fixture.repairs, 0);
 });
 
-test('pods that stay closed are named in the status, with who tells why', async (t) => {
-  const stage = stageFor(t);
-  if (stage === null) return;
-  const security = await stage.start(new Set());
+test('pods that stay isolated raise a warning that points to weave status npc', async (t) => {
+  const fixture = createFixture(t);
+  if (fixture === null) return;
+  const security = await fixture.start(new Set());
   await security.add(FIRST);
   await security.add(SECOND);
   for (let i = 0; i < 11; i++) await security.review(BOTH);
-  assert.deepEqual(stage.health.all, [], 'policies may take a moment');
+  assert.deepEqual(fixture.health.all, [], 'policies may take a moment');
   await security.review(BOTH);
-  assert.match(stage.health.all.join(), /^2 pods .* isolated .*"weave status npc" for details/);
+  assert.match(fixture.health.all.join(), /^2 pods .* isolated .*"weave status npc" for details/);
   security.open((security.ports() ?? []).slice(0, 1));
   await security.review(BOTH);
-  assert.match(stage.health.all.join(), /^1 pod on this node has been isolated/);
+  assert.match(fixture.health.all.join(), /^1 pod on this node has been isolated/);
   security.open(security.ports() ?? []);
   await security.review(BOTH);
-  assert.deepEqual(stage.health.all, []);
+  assert.deepEqual(fixture.health.all, []);
 });
 
-test('without file descriptors the rules of pods stay as they are', async (t) => {
-  const stage = stageFor(t);
-  if (stage === null) return;
-  await (await stage.start(new Set())).add(FIRST);
-  const before = await stage.table();
+test('existing pod rules are left unchanged if startup fails with EMFILE', async (t) => {
+  const fixture = createFixture(t);
+  if (fixture === null) return;
+  await (await fixture.start(new Set())).add(FIRST);
+  const before = await fixture.table();
   const listElements = (): never => {
     throw new SysError('socket', 24, 'EMFILE');
   };
-  await assert.rejects(stage.start(BOTH, { listElements }), { code: 'EMFILE' });
-  assert.equal(await stage.table(), before);
+  await assert.rejects(fixture.start(BOTH, { listElements }), { code: 'EMFILE' });
+  assert.equal(await fixture.table(), before);
 });
 
-/** An `nft` that refuses some scripts. */
+/** Returns a fake `nft` that fails with `error` on scripts that match `pattern`. */
 const refusing = (pattern: RegExp, error: string): Partial<NftTool> => ({
   apply: async (_, script) => {
     if (pattern.test(script)) throw new WeaveError('nft-failed', `nft: /dev/stdin:11: ${error}`);
@@ -143,20 +152,20 @@ for (const [version, error] of [
   ['0.9.3', 'Error: syntax error, unexpected string'],
   ['0.9.8', 'Error: can not use variable sized data types (integer) in concat expressions'],
 ] as const) {
-  test(`nft ${version}, which finds no fields inside ICMP, gets rules without them`, async (t) => {
-    const stage = stageFor(t);
-    if (stage === null) return;
-    const security = await stage.start(new Set(), refusing(/typeof|@th|vlan id/, error));
+  test(`port security falls back to simpler rules on nft ${version}, which cannot match ICMP payloads`, async (t) => {
+    const fixture = createFixture(t);
+    if (fixture === null) return;
+    const security = await fixture.start(new Set(), refusing(/typeof|@th|vlan id/, error));
     assert.equal(security.report().State, 'on');
-    assert.deepEqual(stage.health.all, []);
+    assert.deepEqual(fixture.health.all, []);
   });
 }
 
-test('a pod that comes while the kernel refuses rules gets them later', async (t) => {
-  const stage = stageFor(t);
-  if (stage === null) return;
+test('a pod added while nftables updates are failing gets its rules after recovery', async (t) => {
+  const fixture = createFixture(t);
+  if (fixture === null) return;
   let isRefusing = false;
-  const security = await stage.start(new Set(), {
+  const security = await fixture.start(new Set(), {
     apply: async (netns, script) => {
       if (isRefusing) throw new WeaveError('nft-failed', 'nft: out of memory');
       await nftTool.apply(netns, script);
@@ -167,19 +176,19 @@ test('a pod that comes while the kernel refuses rules gets them later', async (t
   await security.add(FIRST);
   assert.equal(security.report().State, 'failed');
   isRefusing = false;
-  const told: unknown[] = [];
-  security.onPorts = () => void told.push(security.ports());
+  const notifications: unknown[] = [];
+  security.onPorts = () => void notifications.push(security.ports());
   await security.review(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
-  assert.match(await stage.table(), new RegExp(`"${FIRST.name}"`));
-  assert.deepEqual(told, [[{ ...FIRST, isClosed: false }]], 'its policies are told');
+  assert.match(await fixture.table(), new RegExp(`"${FIRST.name}"`));
+  assert.deepEqual(notifications, [[{ ...FIRST, isClosed: false }]], 'its policies are told');
 });
 
-test('any other refusal is reported, and does not weaken the rules', async (t) => {
+test('an unexpected nftables error is reported and does not trigger the fallback rules', async (t) => {
   const error = 'Error: Could not process rule: Operation not supported';
-  const stage = stageFor(t);
-  if (stage === null) return;
-  const security = await stage.start(new Set(), refusing(/./, error));
+  const fixture = createFixture(t);
+  if (fixture === null) return;
+  const security = await fixture.start(new Set(), refusing(/./, error));
   assert.equal(security.report().State, 'failed');
-  assert.equal(stage.health.all.length, 1);
+  assert.equal(fixture.health.all.length, 1);
   assert.equal(security.ports(), null);
 });

@@ -1,4 +1,4 @@
-/** External programs: results, and missing programs. */
+/** Tests running external commands, including ones that are missing. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { runProgram } from '../../../../host/firewall/run-program.js';
@@ -8,22 +8,22 @@ const here: NetnsHandle = { path: null, inode: 0, close: () => {} };
 const of = (program: string, args: string[], input = '') =>
   runProgram({ program, args, netns: here, input, debianPackage: 'some-package' });
 
-test('output and exit code are returned', async () => {
+test('runProgram returns the exit code, stdout and stderr', async () => {
   const result = await of('sh', ['-c', 'cat; echo problem >&2; exit 3'], 'input');
   assert.deepEqual(result, { exitCode: 3, stdout: 'input', stderr: 'problem' });
 });
 
-test('a program may open its input by name, as older versions of nft do', async () => {
+test('a child process can open /dev/stdin, as older versions of nft do', async () => {
   const result = await of('sh', ['-c', 'cat /dev/stdin'], 'input');
   assert.deepEqual(result, { exitCode: 0, stdout: 'input', stderr: '' });
 });
 
-test('a program may ignore its input; a killed one is an error', async () => {
+test('runProgram tolerates unread input and fails if the child is killed by a signal', async () => {
   assert.equal((await of('true', [], 'x'.repeat(1_000_000))).exitCode, 0);
   await assert.rejects(of('sh', ['-c', 'kill -9 $$']), /killed by SIGKILL/);
 });
 
-test('the error for a missing program names its package', async () => {
+test('the error for a missing command names the package to install', async () => {
   // An unreadable directory in the user's PATH would turn ENOENT into EACCES.
   process.env['PATH'] = '/usr/bin';
   await assert.rejects(of('no-such-program', []), (error: { code: string; message: string }) => {

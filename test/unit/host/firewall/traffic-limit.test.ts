@@ -1,9 +1,9 @@
-/** Workloads that send more than anybody needs. */
+/** Tests detection of workloads that exceed the traffic limits. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { TRAFFIC_LIMITS, TrafficLimit } from '../../../../host/firewall/traffic-limit.js';
 
-test('ports above a limit are found, by frames and by bytes', () => {
+test('bridge ports that exceed the frame or byte rate limit are detected', () => {
   const limit = new TrafficLimit();
   const at = (seconds: number, frames: number, bytes: number) =>
     limit.check({ atMs: seconds * 1000, ports: new Map([['p1', { frames, bytes }]]) });

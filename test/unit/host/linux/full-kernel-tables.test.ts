@@ -1,4 +1,4 @@
-/** Tables of the kernel that are full, as far as it tells. */
+/** Tests detection of full neighbour and conntrack tables in the kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -14,17 +14,17 @@ const EMPTY: TableReadings = {
   maxConnections: 1000,
 };
 
-test('the overflows of all processors are added up', () => {
-  // Linux 6.1, some columns left out.
+test('neighbour table overflows are summed across all CPUs', () => {
+  // Output from Linux 6.1, with some columns omitted.
   const text =
     'entries  allocs   table_fulls\n00000003 0000a65a 0000000a\n00000003 00000001 00000010\n';
   assert.equal(parseOverflows(text), 26);
   assert.equal(parseOverflows('entries\n00000003\n'), null);
 });
 
-test('what has been full lately is told, with the setting that helps', () => {
+test('a recently full kernel table raises a warning that names the sysctl to increase', () => {
   const tables = new FullTables();
-  // Those of before the start may be long ago.
+  // Overflows from before the router started are ignored, because they may be old.
   assert.deepEqual(tables.check(EMPTY), []);
   assert.deepEqual(tables.check(EMPTY), []);
   const [neighbours] = tables.check({ ...EMPTY, neighbourOverflows: 8 });
@@ -35,7 +35,7 @@ test('what has been full lately is told, with the setting that helps', () => {
   assert.deepEqual([later[57]?.length, later[59]], [2, []]);
 });
 
-test('a host that does not tell has no full tables', () => {
+test('no full-table warning is raised if the kernel statistics are unavailable', () => {
   const tables = new FullTables();
   const nothing = { neighbourOverflows: null, maxNeighbours: null };
   for (let i = 0; i < 3; i++) {

@@ -1,4 +1,4 @@
-/** Changes of interfaces, addresses and routes, against the kernel. */
+/** Tests changing interfaces, addresses and routes against the real kernel. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
@@ -9,7 +9,7 @@ import { addNetns, sysctl } from '../../sys/netns-lab.js';
 
 const handle = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 
-test('a workload gets a pair, addresses and routes', async (t) => {
+test('a veth pair, addresses and routes can be configured for a workload and removed again', async (t) => {
   if (!requireNetns(t)) return;
   const [host, pod] = [addNetns(t, 'h'), addNetns(t, 'p')];
   const [outside, inside] = [handle(host.path), handle(pod.path)];
@@ -44,7 +44,7 @@ test('a workload gets a pair, addresses and routes', async (t) => {
   assert.doesNotMatch(pod.ip('link', 'show'), /e0/);
 });
 
-test('the first failure ends a change, and names the interface and the reason', (t) => {
+test('a batch of link changes stops at the first failure and reports the interface and errno', (t) => {
   if (!requireNetns(t)) return;
   const { path } = addNetns(t, 'h');
   const netns = handle(path);
@@ -57,14 +57,14 @@ test('the first failure ends a change, and names the interface and the reason', 
   assert.equal(ip.links(netns).length, 2);
   const pair = { port: 'port', name: 'port2', netns, mac: null, mtu: null };
   assert.throws(() => ip.addPair({ ...pair, bridge: 'br1' }), { code: 'ip-failed' });
-  // A failure leaves nothing, wherever it happens.
+  // A failure at any step leaves no interfaces behind.
   assert.throws(() => ip.addPair({ ...pair, bridge: 'br0', alias: 'x'.repeat(300) }));
   assert.equal(ip.links(netns).length, 2);
   ip.addPair({ ...pair, bridge: 'br0' });
   assert.throws(() => ip.addPair({ ...pair, bridge: 'br0' }), { code: 'EEXIST' });
 });
 
-test('what the kernel calls an exchange is a bridge without a free port', (t) => {
+test('EXFULL from the kernel is reported as the bridge reaching its port limit', (t) => {
   if (!requireNetns(t)) return;
   const netns = handle(addNetns(t, 'h').path);
   const ip = createIpTool(netns);
@@ -95,12 +95,12 @@ function hostWithOverlay(t: TestContext) {
   return netns;
 }
 
-test("rules and routes for the overlay leave those of others, and follow the router's port", (t) => {
+test('policy routing keeps mesh ports on the underlay and preserves unrelated rules', (t) => {
   if (!requireNetns(t)) return;
   const netns = hostWithOverlay(t);
   const host = handle(netns.path);
   const ip = createIpTool(host);
-  // As for a VPN, whose rules would take the overlay's network.
+  // Users add such a rule when a VPN's rules would otherwise capture the overlay subnet.
   netns.ip('rule', 'add', 'to', '10.2.0.0/16', 'lookup', 'main', 'priority', '100');
   const own = parseCidr('10.2.0.1/16');
   ip.leadAnswers(host, own, true);
@@ -129,7 +129,7 @@ test("rules and routes for the overlay leave those of others, and follow the rou
   assert.match(netns.ip('rule'), /dport 7000-7002/);
   assert.match(netns.ip('rule'), /sport 7021-7023/, 'lanes');
   assert.match(portTo('203.0.113.1'), /via 10\.2\.0\.2 dev br0/);
-  // The same by a table of the user's, whose rule comes first.
+  // Repeat with the overlay default route in a custom table whose rule takes precedence.
   netns.ip('route', 'replace', 'default', 'via', '198.51.100.254');
   ip.keepUnderlay(host, plan);
   assert.doesNotMatch(netns.ip('rule'), /proto 87/);
@@ -143,32 +143,32 @@ test("rules and routes for the overlay leave those of others, and follow the rou
   assert.doesNotMatch(netns.ip('rule'), /proto 87/);
 });
 
-/** Commands by which a user leads the world over the overlay; the router looks after each. */
+/**
+ * Different ways to route default traffic over the overlay. The test updates the underlay rules
+ * after each command.
+ */
 const ROUTES_OVER: Readonly<Record<string, readonly string[]>> = {
   'the old route is deleted first': ['route del default', 'route add default via 10.2.0.2'],
-  'one way of two': [
+  'multipath route': [
     'route replace default nexthop via 198.51.100.254 nexthop via 10.2.0.2 weight 256',
   ],
-  'a better metric': [
+  'lower metric': [
     ...['route add default via 198.51.100.254 metric 100', 'route del default metric 0'],
     'route add default via 10.2.0.2 metric 5',
   ],
-  'a next hop of its own': [
-    'nexthop add id 7 via 10.2.0.2 dev br0',
-    'route replace default nhid 7',
-  ],
-  'an interface on top of the bridge': [
+  'nexthop object': ['nexthop add id 7 via 10.2.0.2 dev br0', 'route replace default nhid 7'],
+  'macvlan on the bridge': [
     ...['link add top link br0 type macvlan', 'link set top up'],
     'route replace default via 10.2.0.2 dev top onlink',
   ],
-  'a tunnel to another host': [
+  'VXLAN tunnel over the overlay': [
     ...['link add top type vxlan id 5 remote 10.2.0.2 dstport 4789', 'link set top up'],
     'route replace default dev top',
   ],
 };
 
 for (const [name, commands] of Object.entries(ROUTES_OVER)) {
-  test(`the mesh keeps its way beside a route over the overlay: ${name}`, (t) => {
+  test(`mesh traffic stays on the underlay when the default route uses the overlay: ${name}`, (t) => {
     if (!requireNetns(t)) return;
     const netns = hostWithOverlay(t);
     const host = handle(netns.path);

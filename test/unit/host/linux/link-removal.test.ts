@@ -5,7 +5,7 @@ import { LinkRemoval } from '../../../../host/linux/link-removal.js';
 import { Errno, sysError } from '../../../../sys/libc.js';
 
 class FakeKernel {
-  /** Group of each interface that is there. */
+  /** The link group of each existing interface, keyed by interface index. */
   readonly links = new Map<number, number>();
   readonly deletions: number[][] = [];
   failure: Error | null = null;
@@ -20,7 +20,7 @@ class FakeKernel {
     this.links.set(index, group);
   }
 
-  /** Takes until `finish`. */
+  /** Deletes the interfaces in a group. Does not resolve until the test calls `finish`. */
   async deleteGroup(group: number): Promise<void> {
     assert.equal(this.#release, null, 'one at a time');
     await new Promise<void>((resolve) => {
@@ -43,12 +43,12 @@ class FakeKernel {
   }
 }
 
-test('interfaces requested during a deletion are deleted together afterwards', async () => {
+test('interface deletions requested while one is in progress are batched together', async () => {
   const kernel = new FakeKernel(1, 2, 3, 4, 9);
   const removal = new LinkRemoval(() => kernel);
   const first = removal.remove(1);
   await new Promise(setImmediate);
-  // 7 has gone by itself.
+  // Interface 7 no longer exists.
   const rest = [2, 3, 7, 4, 2].map((index) => removal.remove(index));
   await kernel.finish();
   await first;
@@ -59,7 +59,7 @@ test('interfaces requested during a deletion are deleted together afterwards', a
   assert.deepEqual([...kernel.links.keys()], [9]);
 });
 
-test('a failure is reported to the callers of its batch only', async () => {
+test('a failed interface deletion is reported only to the callers in the same batch', async () => {
   const kernel = new FakeKernel(1, 2);
   const removal = new LinkRemoval(() => kernel);
   kernel.failure = new Error('busy');

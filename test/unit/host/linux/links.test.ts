@@ -1,4 +1,4 @@
-/** Interfaces and routes as the router sees them, against the kernel. */
+/** Tests reading interfaces and routes from the real kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
@@ -16,7 +16,7 @@ function find(links: readonly LinkState[], name: string): LinkState {
   return link;
 }
 
-test('a bridge, its ports and where they lead', (t) => {
+test('readLinks returns the attributes of a bridge, its ports and their veth peers', (t) => {
   if (!requireNetns(t)) return;
   const [host, pod] = [addNetns(t, 'h'), addNetns(t, 'p')];
   host.ip('link', 'add', 'br0', 'type', 'bridge', 'stp_state', '0', 'mcast_snooping', '1');
@@ -89,7 +89,7 @@ test('a bridge, its ports and where they lead', (t) => {
   assert.deepEqual([find(links, 'near').peerName, find(links, 'near').peerNetnsId], ['far', null]);
 });
 
-test('routes of the main table, with the interface that they lead to', (t) => {
+test('readRoutes returns the routes in the main table with their interfaces and gateways', (t) => {
   if (!requireNetns(t)) return;
   const host = addNetns(t, 'r');
   for (const name of ['eth0', 'eth1']) {
@@ -124,14 +124,14 @@ test('routes of the main table, with the interface that they lead to', (t) => {
   );
 });
 
-test('a bridge no longer follows its ports once its MTU is pinned', (t) => {
+test('a bridge with a pinned MTU does not inherit a smaller MTU from its ports', (t) => {
   if (!requireNetns(t)) return;
   const host = addNetns(t, 'h');
   const there = handle(host.path);
   const mtuOf = (name: string): number => find(readLinks(there), name).mtu;
   for (const name of ['br0', 'br1']) {
     host.ip('link', 'add', name, 'type', 'bridge');
-    // The MTU it has already.
+    // Pin the MTU to its current value.
     if (name === 'br1') pinMtu(there, name, 1500);
     host.ip('link', 'add', `${name}-1`, 'mtu', '1300', 'type', 'veth', 'peer', `${name}-2`);
     host.ip('link', 'set', `${name}-1`, 'master', name);

@@ -1,4 +1,4 @@
-/** Interfaces for the tests of plans. */
+/** Builds fake network interfaces for tests. */
 import type { LinkState } from '../../../../host/linux/link-state.js';
 
 const PLAIN: LinkState = {

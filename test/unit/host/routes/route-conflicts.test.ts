@@ -1,4 +1,4 @@
-/** Networks that an exposed address must not take from other interfaces. */
+/** Tests detection of conflicts between an exposed subnet and the host's existing routes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
@@ -9,7 +9,7 @@ import {
   widerRouteFault,
 } from '../../../../host/routes/route-conflicts.js';
 
-/** As `ip route` prints them: destination, interface, next hop. */
+/** Parses routes written as "destination interface [gateway]". */
 const routes = (...lines: readonly string[]) =>
   lines.map((line) => {
     const [destination = '', device = '', gateway] = line.split(' ');
@@ -21,45 +21,52 @@ const routes = (...lines: readonly string[]) =>
   });
 
 const LAN = routes('0.0.0.0/0 eth0 192.168.1.1', '192.168.1.0/24 eth0', '10.0.0.0/8 tun0');
-/** Google's cloud gives hosts addresses of 32 bits. */
+/** Routes on Google Cloud, which assigns /32 addresses to hosts. */
 const CLOUD = routes('0.0.0.0/0 ens4 10.128.0.1', '10.128.0.1/32 ens4');
 
-test('an exposed address does not cut the host off', () => {
-  const takes = (cidr: string, present = LAN, own: readonly string[] = []): string =>
+test('exposing a subnet is rejected if it would capture the LAN or the default gateway', () => {
+  const conflict = (cidr: string, present = LAN, own: readonly string[] = []): string =>
     networkFault(parseCidr(cidr), present, own.map(parseCidr)) ?? '';
-  assert.match(takes('192.168.1.50/24'), /reaches 192\.168\.1\.0\/24 over "eth0", so this address/);
   assert.match(
-    takes('192.168.1.50/25'),
+    conflict('192.168.1.50/24'),
+    /reaches 192\.168\.1\.0\/24 over "eth0", so this address/,
+  );
+  assert.match(
+    conflict('192.168.1.50/25'),
     /default gateway 192\.168\.1\.1 on "eth0" is in 192\.168\.1\.0\/25/,
   );
   const taken = /default gateway 10\.128\.0\.1/;
-  assert.match(takes('10.128.0.50/20', CLOUD, ['10.128.0.5/32']), taken);
-  // Other clouds have such a router beside public addresses.
-  assert.equal(takes('10.128.0.50/20', CLOUD, ['198.51.100.7/32']), '');
-  // The network of eth0 is the longer one, and wins; so does this one beside a VPN.
+  assert.match(conflict('10.128.0.50/20', CLOUD, ['10.128.0.5/32']), taken);
+  // Other clouds use such a private gateway together with a public host address.
+  assert.equal(conflict('10.128.0.50/20', CLOUD, ['198.51.100.7/32']), '');
+  // These are allowed: the more specific eth0 route still wins, the gateway is unaffected, or only
+  // a wider VPN route overlaps.
   for (const cidr of ['192.168.7.1/16', '192.168.1.130/25', '10.32.0.1/12', '172.20.0.1/16']) {
-    assert.equal(takes(cidr), '', cidr);
+    assert.equal(conflict(cidr), '', cidr);
   }
 });
 
-test('an address that nobody has asked for takes no part of a wider network', () => {
-  const takes = (cidr: string): string => widerRouteFault(parseCidr(cidr), LAN) ?? '';
-  assert.match(takes('10.32.0.1/12'), /part of this host's route to 10\.0\.0\.0\/8.* over "tun0"/);
-  // Beside the default route, and around a network that keeps the longer prefix.
-  for (const cidr of ['172.20.0.1/16', '192.168.7.1/16']) assert.equal(takes(cidr), '', cidr);
+test('an automatically assigned address must not shadow part of a wider route', () => {
+  const conflict = (cidr: string): string => widerRouteFault(parseCidr(cidr), LAN) ?? '';
+  assert.match(
+    conflict('10.32.0.1/12'),
+    /part of this host's route to 10\.0\.0\.0\/8.* over "tun0"/,
+  );
+  // Overlapping the default route, or containing a more specific route, is not a conflict.
+  for (const cidr of ['172.20.0.1/16', '192.168.7.1/16']) assert.equal(conflict(cidr), '', cidr);
 });
 
-test('an exposed address does not take the other hosts of the mesh away', () => {
+test('exposing a subnet is rejected if it would capture the underlay address of a peer', () => {
   const routers = [parseIp('10.40.1.5')];
-  const takes = (...more: readonly string[]): string =>
+  const conflict = (...more: readonly string[]): string =>
     networkFault(parseCidr('10.32.0.1/12'), [...LAN, ...routes(...more)], [], routers) ?? '';
-  assert.match(takes(), /peer 10\.40\.1\.5 is in 10\.32\.0\.0\/12, so this/);
-  // The longer prefix wins.
-  assert.equal(takes('10.40.0.0/16 eth0'), '');
-  assert.notEqual(takes('10.41.0.0/16 eth0'), '');
+  assert.match(conflict(), /peer 10\.40\.1\.5 is in 10\.32\.0\.0\/12, so this/);
+  // A more specific route keeps the peer reachable.
+  assert.equal(conflict('10.40.0.0/16 eth0'), '');
+  assert.notEqual(conflict('10.41.0.0/16 eth0'), '');
 });
 
-test('what another pod network has left behind is told from networks of the host', () => {
+test('a conflicting route left by another pod network is identified as such', () => {
   const [left, own] = ['10.42.1.0/24 cni0', '10.42.0.0/16 eth1'].map((line) =>
     routesInto(parseCidr('10.32.0.0/12'), routes(line)).join(),
   );
@@ -70,7 +77,7 @@ test('what another pod network has left behind is told from networks of the host
   assert.equal(own, '10.42.0.0/16 over "eth1"');
 });
 
-test('routes that lead nowhere are described, not quoted as an interface without a name', () => {
+test('a conflicting blackhole route is described without an interface name', () => {
   const blackhole = routes('10.42.7.64/26');
   assert.match(
     routesInto(parseCidr('10.32.0.0/12'), blackhole).join(),

@@ -1,4 +1,4 @@
-/** Whom a search for space asks, and when it asks again. */
+/** Tests which peer is asked for free address space, and when the request is retried. */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
@@ -12,8 +12,8 @@ function peersOf(...names: PeerName[]) {
   return { isReachable: (peer: PeerName) => names.includes(peer), rank: () => names };
 }
 
-describe('searches for space', () => {
-  it('ask the same peer again after growing pauses, then choose anew', () => {
+describe('IPAM space requests', () => {
+  it('retries the same peer with backoff, then chooses a peer again', () => {
     const searches = new Searches();
     const asked: [number, PeerName][] = [];
     let peers = peersOf(ONE, TWO);
@@ -34,7 +34,7 @@ describe('searches for space', () => {
     ]);
   });
 
-  it('go on with the next when one denies or is gone', () => {
+  it('asks the next peer after a denial, and does not ask the denying peer again', () => {
     const searches = new Searches();
     assert.equal(searches.choose(RANGE, peersOf(ONE, TWO), 0), ONE);
     searches.handleDenied(RANGE, ONE);
@@ -44,7 +44,7 @@ describe('searches for space', () => {
     assert.equal(searches.choose(RANGE, peersOf(ONE), 3), ONE);
   });
 
-  it('try again soon while those with space can not be reached', () => {
+  it('retries with backoff while all peers with free addresses are unreachable', () => {
     const searches = new Searches();
     let isReachable = false;
     const peers = { isReachable: () => isReachable, rank: () => [ONE] };
@@ -60,7 +60,7 @@ describe('searches for space', () => {
     assert.equal(searches.nextRepeatMs(), 4_100);
   });
 
-  it('tell when somebody is asked again, and nothing that is past', () => {
+  it('reports the next retry time and clears it once it has passed', () => {
     const searches = new Searches();
     assert.equal(searches.nextRepeatMs(), Number.POSITIVE_INFINITY);
     searches.choose(RANGE, peersOf(ONE), 1_000);

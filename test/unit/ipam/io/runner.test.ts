@@ -1,6 +1,6 @@
 /**
- * The runner between allocator and disk: nothing is told before it is stored, changes that come
- * meanwhile are stored together, and what fails to be stored is tried again.
+ * Tests the runner that connects the allocator to the disk. State is saved before it is announced,
+ * concurrent changes are batched, and failed writes are retried.
  */
 
 import assert from 'node:assert/strict';
@@ -81,7 +81,7 @@ function rig(log: Logger = silentLogger) {
 const SUBNET = parseCidr('10.32.0.0/12');
 const any = (ident: string) => ({ ident, subnet: SUBNET, watched: true });
 
-test('an answer waits for the disk, and one write covers all that came meanwhile', async () => {
+test('an allocation completes only after it is saved, and concurrent allocations share one write', async () => {
   const { store, runner } = rig();
   const answers: Cidr[] = [];
   const note = async (ident: string): Promise<void> => {
@@ -102,7 +102,7 @@ test('an answer waits for the disk, and one write covers all that came meanwhile
   assert.equal(store.saved[1]?.owned.length, 3);
 });
 
-test('no data flows while the disk delays word of addresses that others have', async () => {
+test('traffic stays on hold until address conflicts have been saved and reported', async () => {
   const { machine, store, runner } = rig();
   const granted = runner.allocate(any('c1'));
   await store.finishWrite();
@@ -120,7 +120,7 @@ test('no data flows while the disk delays word of addresses that others have', a
   assert.equal(runner.isArriving, false);
 });
 
-test('gossip that is sent during a write tells what is on disk', async () => {
+test('IPAM gossip sent during a disk write contains only state that has been saved', async () => {
   const { machine, store, runner, sent, broadcasts, encode } = rig();
   machine.send('ring update');
   const granted = runner.allocate(any('c1'));
@@ -133,14 +133,14 @@ test('gossip that is sent during a write tells what is on disk', async () => {
   assert.equal(encode(runner.channel.completeState()), 'state of 1');
   const more = runner.allocate(any('c2'));
   await turn();
-  // Offered before, encoded now.
+  // A broadcast queued earlier is encoded with the most recently saved state.
   assert.equal(encode(broadcasts[0] ?? null), 'state of 1');
   await store.finishWrite();
   await more;
   assert.equal(encode(broadcasts[0] ?? null), 'state of 2');
 });
 
-test('a full disk holds everything back, says so once, and heals', async () => {
+test('a full disk delays allocations and is logged once, and allocation resumes when a write succeeds', async () => {
   const errors: string[] = [];
   const { store, runner } = rig({ ...silentLogger, error: (text) => errors.push(text) });
   store.failures = 2;
@@ -160,7 +160,7 @@ test('a full disk holds everything back, says so once, and heals', async () => {
   assert.deepEqual(runner.storeStatus(), { saves: 1, failures: 2, fault: null });
 });
 
-test('while the disk stays full, waiting and new requests are refused with the reason', async () => {
+test('a pending allocation fails with the disk error after repeated write failures', async () => {
   const { store, runner } = rig();
   store.failures = 3;
   await assert.rejects(runner.allocate(any('c1')), {
@@ -172,7 +172,7 @@ test('while the disk stays full, waiting and new requests are refused with the r
   assert.equal(runner.storeStatus().fault, null);
 });
 
-test('freeing resolves once it is on disk', async () => {
+test('freeing an address completes only after the change is saved', async () => {
   const { store, runner } = rig();
   const granting = runner.allocate(any('c1'));
   await store.finishWrite();
@@ -189,7 +189,7 @@ test('freeing resolves once it is on disk', async () => {
   await assert.rejects(runner.free('c1', cidr.address), { code: 'ipam-not-found' });
 });
 
-test('a client that is gone gives back what it got', async () => {
+test('an aborted allocation request releases its address or is cancelled', async () => {
   const { machine, store, runner } = rig();
   const gone = new AbortController();
   const request = runner.allocate(any('c1'), { signal: gone.signal });
@@ -209,7 +209,7 @@ test('a client that is gone gives back what it got', async () => {
   await rejected;
 });
 
-test('an address that somebody on the network uses is not handed out', async () => {
+test('an address that answers an ARP probe is not allocated', async () => {
   const machine = new ScriptedMachine();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const used = parseIp('10.32.0.1');
@@ -246,19 +246,19 @@ test('an address that somebody on the network uses is not handed out', async () 
   answers.get(second)?.();
   assert.equal((await granted).cidr.address, second);
   assert.deepEqual(asked, [used, second, second, nextIp(used, 2)]);
-  // One that a user chose is refused instead, unless the workload has it already.
+  // A claim for a specific address fails instead, unless the caller skips the probe.
   const cidr = { address: parseIp('10.32.7.7'), prefixLength: 12 };
   const request = { ident: 'c2', cidr, watched: true, optimistic: true };
   await assert.rejects(runner.claim(request, { isUnused: true }), { code: 'address-in-use' });
   assert.equal(runner.holderOf(cidr.address), null);
   assert.ok(await runner.claim(request));
-  // An answer that comes late is about what is in use here.
+  // A late ARP reply is recorded only if the address is allocated on this host.
   runner.noteStranger({ address: second, mac });
   runner.noteStranger({ address: used, mac });
   assert.deepEqual(machine.noted, [used, second].map(toIpv4));
 });
 
-test('an address that was decided on before a standstill is asked for again', async () => {
+test('an allocation made just before the host was suspended is redone after it resumes', async () => {
   const machine = new ScriptedMachine();
   const store = new SlowStore();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
@@ -274,7 +274,7 @@ test('an address that was decided on before a standstill is asked for again', as
   runner.start(null, [], { unicast: () => true, broadcast: () => {}, neighbours: () => {} });
   const granted = runner.allocate(any('c1'));
   await turn();
-  // The host is suspended while the disk is busy; others may have the address by now.
+  // The host is suspended during the write, so another peer may own the address by now.
   seconds = 100;
   await store.finishWrite();
   await waitFor('second decision', 1000, () => machine.list().length === 1 && store.isWriting, 1);
@@ -285,7 +285,7 @@ test('an address that was decided on before a standstill is asked for again', as
   assert.equal(runner.holderOf(parseIp('10.32.0.1')), null);
 });
 
-test('stored data that can not be used is set aside before anything is written', () => {
+test('unusable persisted IPAM state is moved aside at startup', () => {
   const machine = new ScriptedMachine();
   const store = new SlowStore();
   const clock = { nowMs: () => 0, wallMs: () => 0 };

@@ -1,4 +1,7 @@
-/** An allocator that grants at once, or not at all, for tests of what surrounds it. */
+/**
+ * A fake allocator for testing the IPAM runner. It either grants requests immediately or leaves
+ * them pending.
+ */
 import { RequestError } from '../../../../core/errors.js';
 import type { Cidr, Ipv4 } from '../../../../core/ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
@@ -16,7 +19,7 @@ import type {
 } from '../../../../ipam/interfaces.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 
-/** What the state is, encoded at the moment of sending. */
+/** Gossip data that encodes the allocator's state at the time it is sent. */
 class State implements GossipData {
   readonly #machine: ScriptedMachine;
 
@@ -37,7 +40,7 @@ export class ScriptedMachine implements IpamMachine {
   readonly name = 'IPallocation';
   readonly isArriving = false;
   readonly counters = {};
-  /** Requests stay pending. */
+  /** Whether allocation requests are left pending. */
   holdBack = false;
   outcome: RestoreOutcome = 'empty';
   readonly events: string[] = [];
@@ -97,7 +100,7 @@ export class ScriptedMachine implements IpamMachine {
     this.#actions.push({ type: 'complete', id, result });
   }
 
-  /** A word to a peer and to all, with the next input. */
+  /** Queues a unicast and a broadcast, which the runner picks up after its next input. */
   send(text: string): void {
     const payload = Buffer.from(text);
     this.#actions.push({ type: 'unicast', destination: 2 as PeerName, payload });
@@ -105,7 +108,10 @@ export class ScriptedMachine implements IpamMachine {
     this.#persist();
   }
 
-  /** Others own the addresses of this workload, as is found with the next input. */
+  /**
+   * Queues a report that another peer owns this workload's addresses. The runner picks it up after
+   * its next input.
+   */
   arrive(ident: string): void {
     const strays = this.#owned
       .filter((one) => one.ident === ident)

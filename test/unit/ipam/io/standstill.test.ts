@@ -1,4 +1,7 @@
-/** Which clocks tell that the process or its host stood still. */
+/**
+ * Tests detecting a stalled process or suspended host by comparing the monotonic, boot and wall
+ * clocks.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -7,14 +10,14 @@ import { judgeStandstill, readClocks, type Standstill } from '../../../../ipam/i
 const START = { monotonicMs: 1_000, bootMs: 500_000, wallMs: 1.7e12 };
 
 for (const [name, passed, expected] of [
-  ['two inputs a tick apart', [5_000, 5_000, 5_000], 'none'],
-  ['clocks that are a little apart', [5_000, 5_900, 4_200], 'none'],
+  ['a normal interval between ticks', [5_000, 5_000, 5_000], 'none'],
+  ['slight drift between clocks', [5_000, 5_900, 4_200], 'none'],
   ['a stopped process', [100_000, 100_000, 100_000], 'certain'],
-  ['a host that slept', [5_000, 105_000, 105_000], 'certain'],
-  ['a virtual machine that was paused', [5_000, 5_000, 105_000], 'possible'],
+  ['a suspended host', [5_000, 105_000, 105_000], 'certain'],
+  ['a paused VM', [5_000, 5_000, 105_000], 'possible'],
   ['a clock that was set back', [5_000, 5_000, -3_600_000], 'none'],
 ] as [string, [number, number, number], Standstill][]) {
-  test(`${name}: ${expected}`, () => {
+  test(`stall detection returns "${expected}" for ${name}`, () => {
     const [monotonic, boot, wall] = passed;
     const now = {
       monotonicMs: START.monotonicMs + monotonic,
@@ -25,7 +28,7 @@ for (const [name, passed, expected] of [
   });
 }
 
-test('the clocks of this machine agree with each other', async () => {
+test('stall detection reports no stall with the real system clocks', async () => {
   const before = readClocks();
   const soon = readClocks();
   await sleep(1_200);

@@ -1,4 +1,4 @@
-/** Values of the original's database, as recorded; and what is no such value. */
+/** Tests decoding values recorded from the Weave Net 2 database, including truncated ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DecodeError } from '../../../../core/errors.js';
@@ -40,7 +40,7 @@ const READERS: Readonly<Record<string, (bytes: Uint8Array, decoded: unknown) => 
     assert.deepEqual({ peers: decodeTargets(bytes) }, decoded),
 };
 
-test('every stored value of the original is read', () => {
+test('every kind of value in a Weave Net 2 database is decoded', () => {
   assert.equal(cases.length, 7);
   for (const { kind, hex, decoded } of cases) {
     const read = READERS[kind];
@@ -49,7 +49,7 @@ test('every stored value of the original is read', () => {
   }
 });
 
-test('cut anywhere, each is an error and no part of a value', () => {
+test('a truncated value from a Weave Net 2 database always causes a DecodeError', () => {
   for (const { kind, hex, name } of cases) {
     const bytes = Buffer.from(hex, 'hex');
     for (let length = 0; length < bytes.length; length++) {
@@ -59,7 +59,7 @@ test('cut anywhere, each is an error and no part of a value', () => {
   }
 });
 
-test('before the first division there is nothing to take over', () => {
+test('an uninitialised Weave Net 2 ring yields no state to import', () => {
   const empty = cases.find(({ name }) => name === 'ring before initialisation');
   const ring = decodeStoredRing(Buffer.from(empty?.hex ?? '', 'hex'));
   assert.equal(toSnapshot(12 as PeerName, ring, [], 7n), null);

@@ -1,4 +1,7 @@
-/** Payloads of the original and of other encoders, and what only peers of ours say. */
+/**
+ * Tests the IPAM gossip codec with payloads from Weave Net 2 and other gob encoders, and with v3
+ * extensions.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DecodeError } from '../../../../core/errors.js';
@@ -38,7 +41,7 @@ const { cases, other_encoders: others } = loadVectors<{
 
 const bytesOf = (hex: string): Uint8Array => Buffer.from(hex, 'hex');
 
-/** Keys in a fixed order, sets sorted. */
+/** Serialises a value as JSON with sorted object keys. */
 function normal(value: unknown): string {
   return JSON.stringify(value, (_key, inner: unknown) =>
     inner !== null && typeof inner === 'object' && !Array.isArray(inner)
@@ -66,10 +69,10 @@ function expectedUnicast(text: UnicastText): unknown {
 }
 
 for (const [which, list] of [
-  ['the original', cases],
+  ['Weave Net 2', cases],
   ['other encoders', others],
 ] as const) {
-  test(`payloads of ${which} are read`, () => {
+  test(`IPAM gossip payloads from ${which} are decoded`, () => {
     for (const { name, kind, hex, decoded, rejected_with: rejected } of list) {
       if (kind === 'gossip_state') {
         if (decoded === undefined) {
@@ -84,7 +87,7 @@ for (const [which, list] of [
   });
 }
 
-/** The value at the end of a payload, behind the type definitions. */
+/** Returns the last value in a gob payload as hex, without the type definitions. */
 function payloadValue(payload: Uint8Array): string {
   let rest = payload;
   let value = rest;
@@ -95,16 +98,17 @@ function payloadValue(payload: Uint8Array): string {
     value = rest.slice(1 + width, 1 + width + length);
     rest = rest.slice(1 + width + length);
   }
-  // The type id in front differs from process to process: always three bytes here.
+  // Strip the leading type ID, which differs between processes.
   return Buffer.from(value).toString('hex').replace(/^ff../, '');
 }
 
-test('what we write is the value that the original wrote', () => {
+test('encoded IPAM gossip state matches the values written by Weave Net 2', () => {
   for (const { name, kind, hex, decoded } of cases) {
     if (kind !== 'gossip_state' || decoded === undefined) continue;
     const state = decodeState(bytesOf(hex));
     const written = encodeState(state);
-    // A map that is absent never comes from the original, and from us is empty.
+    // Weave Net 2 never omits the nickname map, and this encoder writes a missing map as an empty
+    // one.
     if (state.nicknames.size > 0) {
       assert.equal(payloadValue(written), payloadValue(bytesOf(hex)), name);
     }
@@ -112,7 +116,7 @@ test('what we write is the value that the original wrote', () => {
   }
 });
 
-test('a space request is the one of the reference, byte for byte but for type ids', () => {
+test('an encoded space request matches Weave Net 2 byte for byte, apart from type IDs', () => {
   const range = rangeFrom(['10.32.0.0', '10.48.0.0']);
   const payload = encodeUnicast({ type: 'space-request', range });
   assert.equal(payload[0], 0);
@@ -132,24 +136,24 @@ const healing = {
   },
 } as const;
 
-test('what only peers of ours say comes through, and an original reads the rest', () => {
+test('v3 IPAM fields survive a round trip and are ignored by a legacy decoder', () => {
   const ring = cases.find(({ name }) => name === 'ring right after the election');
   const state: GossipState = { ...stateFrom(ring?.decoded as StateText), healing };
   assert.deepEqual(decodeState(encodeState(state)), state);
-  const seenByOriginal = gob.struct('gossipState', {
+  const legacySchema = gob.struct('gossipState', {
     Now: gob.int64,
     Nicknames: gob.map(gob.uint48, gob.string),
   });
-  const { Nicknames } = new GobDecoder(encodeState(state)).next(seenByOriginal);
+  const { Nicknames } = new GobDecoder(encodeState(state)).next(legacySchema);
   assert.deepEqual(Nicknames, state.nicknames);
 });
 
-test('unknown and empty unicasts mean nothing', () => {
+test('unknown and empty IPAM unicasts decode to null', () => {
   assert.equal(decodeUnicast(new Uint8Array()), null);
   assert.equal(decodeUnicast(Uint8Array.of(77, 1, 2, 3)), null);
 });
 
-test('a range up to the last address survives the 32 bits of the wire', () => {
+test('a range that ends at 255.255.255.255 survives the 32-bit wire encoding', () => {
   const range = { start: 0xffff0000, end: 2 ** 32 };
   assert.deepEqual(decodeUnicast(encodeUnicast({ type: 'denied', range })), {
     type: 'denied',
@@ -157,7 +161,7 @@ test('a range up to the last address survives the 32 bits of the wire', () => {
   });
 });
 
-test('a vote for more peers than may vote is refused, as votes are kept', () => {
+test('Paxos state that lists more peers than the voter limit is rejected', () => {
   const voteFor = (count: number, voters = 1): Uint8Array => {
     const proposer = { name: 1 as PeerName, uid: 1n };
     const origin = { round: 1n, proposer };
@@ -168,11 +172,11 @@ test('a vote for more peers than may vote is refused, as votes are kept', () => 
   };
   assert.equal(decodeState(voteFor(MAX_VOTERS)).paxos?.length, 1);
   assert.throws(() => decodeState(voteFor(MAX_VOTERS + 1)), { code: 'gob-count' });
-  // Before they are read: votes take long, and none of so many would be kept.
+  // Too many votes are rejected before they are decoded, because decoding them is expensive.
   assert.throws(() => decodeState(voteFor(0, MAX_VOTERS + 1)), { code: 'gob-count' });
 });
 
-test('an empty range is a decode error', () => {
+test('an empty address range causes a decode error', () => {
   const empty = encodeUnicast({ type: 'denied', range: { start: 5, end: 5 } });
   assert.throws(() => decodeUnicast(empty), { code: 'ipam-range-empty' });
 });

@@ -1,4 +1,4 @@
-/** What peers claim in handshakes may be anything; addresses are handed out all the same. */
+/** Tests that allocation keeps working when peers send hostile IPAM handshakes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DecodeError } from '../../../../core/errors.js';
@@ -12,7 +12,7 @@ import {
 import type { AddressRange } from '../../../../ipam/space/range.js';
 import { IpamRig } from '../../../sim/world/ipam-rig.js';
 
-/** Of a peer that says to use these. */
+/** Returns an encoded handshake from a peer that claims to use the given ranges. */
 function claim(rig: IpamRig, uses: readonly AddressRange[]): Uint8Array {
   const { address: start } = rig.universe;
   const handshake: Handshake = {
@@ -34,13 +34,13 @@ function claim(rig: IpamRig, uses: readonly AddressRange[]): Uint8Array {
   return encodeUnicast({ type: 'handshake', handshake });
 }
 
-/** Every second address, from the last to the first. */
+/** Returns single-address ranges for every second address, in descending order. */
 function scattered({ universe }: IpamRig, count: number): AddressRange[] {
   const last = universe.address + 2 * count;
   return Array.from({ length: count }, (_, i) => ({ start: last - 2 * i, end: last - 2 * i + 1 }));
 }
 
-test('a peer that claims to use hundreds of thousands of ranges stops nobody', () => {
+test('a peer that claims to use a huge number of ranges does not block allocation', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
   const from = rig.get(2).name;
@@ -55,7 +55,7 @@ test('a peer that claims to use hundreds of thousands of ranges stops nobody', (
   assert.match(rig.allocate(1, 'after') ?? '', /^10\./);
 });
 
-test('what is said to thousands of invented peers grows with their number, not its square', () => {
+test('IPAM messages stay small when the topology contains thousands of fake peers', () => {
   const rig = new IpamRig([1]);
   for (let name = 1_000; name < 4_000; name++) rig.invented.add(name as PeerName);
   rig.introduce();
@@ -64,7 +64,7 @@ test('what is said to thousands of invented peers grows with their number, not i
   assert.ok(rig.sent.length >= 3_000 && largest < 1_500, `${rig.sent.length} of ${largest} bytes`);
 });
 
-test('handshakes of ever new peers that nobody knows do not keep addresses back', () => {
+test('a stream of handshakes from unknown peers does not block allocation indefinitely', () => {
   const rig = new IpamRig([1]);
   const { allocator } = rig.get(1);
   const word = claim(rig, []);
@@ -80,7 +80,7 @@ test('handshakes of ever new peers that nobody knows do not keep addresses back'
   assert.match(rig.allocate(1, 'second') ?? '', /^10\./);
 });
 
-test('a handshake with the last number, made up in the name of a peer, does not silence it', () => {
+test('a forged handshake with the maximum sequence number does not lock out the real peer', () => {
   const rig = new IpamRig([1, 2]);
   const [ours, theirs] = [rig.get(1), rig.get(2)];
   rig.pass(20_000);
@@ -98,7 +98,7 @@ test('a handshake with the last number, made up in the name of a peer, does not 
   assert.match(rig.allocate(1, 'after') ?? '', /^10\./);
 });
 
-test('what a peer said before its last epoch changes nothing if it arrives late', () => {
+test('a delayed IPAM handshake from an earlier epoch is ignored', () => {
   const rig = new IpamRig([1, 2]);
   const [ours, theirs] = [rig.get(1), rig.get(2)];
   const early = claim(rig, []);
@@ -111,10 +111,10 @@ test('what a peer said before its last epoch changes nothing if it arrives late'
   assert.ok(rig.allocate(1, 'after'), 'it has confirmed our ranges since');
 });
 
-test('two peers understand each other after one has lost sight of the other for a moment', () => {
+test('the IPAM handshake recovers after one peer briefly sees the other as unreachable', () => {
   const rig = new IpamRig([1, 2]);
   const [{ allocator }, other] = [rig.get(1), rig.get(2)];
-  // Each claim outside of the range is a question to everybody.
+  // Each claim outside the allocation range sends a handshake to every peer.
   for (let i = 0; i < 40; i++) rig.claim(1, `c${i}`, `192.168.9.${i + 1}`);
   const used = rig.claim(2, 'theirs', '192.168.9.99');
   rig.deliver();
@@ -131,7 +131,7 @@ test('two peers understand each other after one has lost sight of the other for 
   assert.ok(rig.allocate(1, 'after'), 'new addresses do not wait any more');
 });
 
-test('peers that nobody knows can not fill the memory with what they claim', () => {
+test('the memory used by handshakes from unknown peers is bounded', () => {
   const rig = new IpamRig([1], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
   const many = claim(rig, scattered(rig, MAX_HANDSHAKE_ENTRIES));

@@ -1,4 +1,4 @@
-/** Nobody speaks for another about its addresses. */
+/** Tests that signatures stop a peer from forging another peer's IPAM messages. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
@@ -8,15 +8,15 @@ import { HostKeys } from '../../../sim/world/host-keys.js';
 
 const HOST = 1 as PeerName;
 const OTHER = 2 as PeerName;
-const THIEF = 3 as PeerName;
-const ORIGINAL = 4 as PeerName;
-const WORD = { uid: 7n, version: 1n, ring: 5n, owns: [{ start: 256, end: 512 }] };
+const ATTACKER = 3 as PeerName;
+const LEGACY = 4 as PeerName;
+const RANGE_CLAIM = { uid: 7n, version: 1n, ring: 5n, owns: [{ start: 256, end: 512 }] };
 const HANDSHAKE: Handshake = {
   epoch: 9n,
   confirms: 0n,
   number: 3n,
   answers: 0n,
-  word: WORD,
+  word: RANGE_CLAIM,
   universe: { start: 0, end: 1024 },
   readiness: 0,
   wantsRing: false,
@@ -32,34 +32,34 @@ const keys = new HostKeys();
 const signaturesOf = (name: PeerName) => new Signatures(name, { keys: keys.of(name) });
 const host = signaturesOf(HOST);
 const other = signaturesOf(OTHER);
-const thief = signaturesOf(THIEF);
+const attacker = signaturesOf(ATTACKER);
 
-test('a handshake counts for the host that it was signed for, as it was signed', () => {
+test('a signed IPAM handshake verifies only for its sender and recipient, and only if unmodified', () => {
   const payload = encodeUnicast({ type: 'handshake', handshake: HANDSHAKE });
   host.signHandshake(OTHER, payload);
   assert.ok(other.isHandshakeOf(HOST, payload, 0));
-  assert.ok(!thief.isHandshakeOf(HOST, payload, 0), 'sent to somebody else');
-  assert.ok(!other.isHandshakeOf(THIEF, payload, 0), 'in another name');
-  assert.ok(!other.isHandshakeOf(ORIGINAL, payload, 0), 'of a host without a card');
+  assert.ok(!attacker.isHandshakeOf(HOST, payload, 0), 'sent to somebody else');
+  assert.ok(!other.isHandshakeOf(ATTACKER, payload, 0), 'in another name');
+  assert.ok(!other.isHandshakeOf(LEGACY, payload, 0), 'of a host without a card');
   const changed = payload.slice();
   changed[SIGNATURE.end + 200] = (changed[SIGNATURE.end + 200] ?? 0) ^ 1;
   assert.ok(!other.isHandshakeOf(HOST, changed, 0));
 });
 
-test('a word about ranges counts with all that it says', () => {
-  const signed = host.signWord(WORD);
-  assert.equal(host.signWord(WORD), signed, 'signed once');
+test('the signature on a range claim covers all of its fields', () => {
+  const signed = host.signWord(RANGE_CLAIM);
+  assert.equal(host.signWord(RANGE_CLAIM), signed, 'signed once');
   assert.ok(other.isWordOf(HOST, signed, 0));
-  assert.ok(!other.isWordOf(THIEF, signed, 0));
+  assert.ok(!other.isWordOf(ATTACKER, signed, 0));
   for (const change of [{ uid: 8n }, { version: 2n }, { ring: 6n }, { owns: [] }]) {
     assert.ok(!other.isWordOf(HOST, { ...signed, ...change }, 0), Object.keys(change).join());
   }
 });
 
-test('a flood of forged messages costs no more than a check a millisecond', () => {
+test('IPAM signature checks are rate-limited during a flood of forged messages', () => {
   const receiver = signaturesOf(OTHER);
-  const forged = { ...WORD, signature: new Uint8Array(64) };
-  const signed = host.signWord(WORD);
+  const forged = { ...RANGE_CLAIM, signature: new Uint8Array(64) };
+  const signed = host.signWord(RANGE_CLAIM);
   for (let i = 0; i < 10_000; i++) receiver.isWordOf(HOST, forged, 0);
   assert.ok(!receiver.isWordOf(HOST, signed, 0), 'it is sent again');
   assert.ok(receiver.isWordOf(HOST, signed, 10));

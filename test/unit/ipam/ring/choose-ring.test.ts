@@ -1,4 +1,4 @@
-/** Which of several rings stays. */
+/** Tests which ring is kept when networks with different rings merge. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -6,7 +6,7 @@ import { chooseRing } from '../../../../ipam/ring/choose-ring.js';
 
 const NONE: ReadonlySet<bigint> = new Set();
 
-test('a ring with originals stays, then that of most peers, then the higher id', () => {
+test('ring selection prefers a ring with legacy peers, then the most peers, then the highest ID', () => {
   assert.equal(chooseRing([0n, 0n], NONE), null);
   assert.equal(chooseRing([0n, 4n], NONE), 4n);
   assert.equal(chooseRing([4n, 9n], NONE), 9n);
@@ -15,7 +15,7 @@ test('a ring with originals stays, then that of most peers, then the higher id',
   assert.equal(chooseRing([3n, 5n, 4n, 4n], new Set([3n, 5n])), 5n);
 });
 
-test('all peers that see the same rings choose the same, in whatever order they met', () => {
+test('ring selection does not depend on the order in which rings were seen', () => {
   const rings = fc.array(fc.bigInt(0n, 4n), { minLength: 1, maxLength: 8 });
   const world = rings.chain((all) =>
     fc.tuple(

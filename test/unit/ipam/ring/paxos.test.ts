@@ -1,4 +1,4 @@
-/** The vote, against recorded exchanges of the original. */
+/** Tests Paxos consensus against exchanges recorded from Weave Net 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
@@ -62,7 +62,7 @@ function showText({ node, promise, accepted, accepted_val: value }: EntryText): 
   ].join(' | ');
 }
 
-test('votes go as recorded from the original', () => {
+test('Paxos state matches the exchanges recorded from Weave Net 2', () => {
   const { scenarios } = loadVectors<{ scenarios: { name: string; steps: Step[] }[] }>(
     'ipam/paxos.json',
   );
@@ -101,7 +101,7 @@ test('votes go as recorded from the original', () => {
   }
 });
 
-test('a node that was restored remembers its promise', () => {
+test('a restored Paxos node remembers its promise', () => {
   const first = { name: 1 as PeerName, uid: 7n };
   const other = new Consensus({ name: 2 as PeerName, uid: 9n });
   other.setQuorum(2);
@@ -114,7 +114,7 @@ test('a node that was restored remembers its promise', () => {
   assert.equal(again.ownEntry?.claims.promise.proposer.name, 2);
 });
 
-test('a round that nobody could go above is not listened to', () => {
+test('a Paxos promise with the maximum round number is ignored', () => {
   const node = new Consensus({ name: 1 as PeerName, uid: 7n });
   const proposer = { name: 2 as PeerName, uid: 9n };
   const promise = { round: 2n ** 64n - 1n, proposer };

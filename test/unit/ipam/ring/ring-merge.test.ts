@@ -1,4 +1,4 @@
-/** Merging rings against the original, and the laws that merging among peers of ours obeys. */
+/** Tests ring merging against vectors recorded from Weave Net 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIpv4 } from '../../../../core/ipv4.js';
@@ -18,7 +18,7 @@ interface MergeCase {
 
 const { cases } = loadVectors<{ cases: MergeCase[] }>('ipam/ring-merge.json');
 
-/** Where the outcome differs on purpose, and why. */
+/** Vectors whose outcome intentionally differs, with the reason for each. */
 const DEVIATIONS: Readonly<Record<string, string>> = {
   'same with addresses in use in the part given away: still accepted, the addresses are lost':
     'a newer word of ours does not switch the check off',
@@ -57,7 +57,7 @@ function merge({ ours, theirs, in_use }: MergeCase): { updated: boolean; entries
 
 const parseIpv4Number = (address: number) => address as ReturnType<typeof parseIpv4>;
 
-test('rings merge as in the original, but where it loses addresses', () => {
+test('ring merging matches Weave Net 2 except for the documented differences', () => {
   const wrong: string[] = [];
   for (const vector of cases) {
     const { error, updated, ring } = vector.result;

@@ -1,4 +1,7 @@
-/** Division, grants, transfers, free reports and look-ups of the ring against the original. */
+/**
+ * Tests ring operations (initial split, grants, transfers, free counts and lookups) against Weave
+ * Net 2 vectors.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIpv4 } from '../../../../core/ipv4.js';
@@ -63,7 +66,7 @@ function load(text: RingText): Ring {
 const expectEntries = (ring: Ring, text: RingText, name: string): void =>
   assert.deepEqual(showEntries(ring.entries), showEntries(ringFrom(text).entries), name);
 
-test('the range is divided as by the original', () => {
+test('the initial split of the allocation range matches Weave Net 2', () => {
   for (const { start, end, peers, ring: expected } of ops.division) {
     const ring = new Ring(rangeFrom([start, end]), parsePeerName(expected.peer));
     ring.divide(peers.map(parsePeerName));
@@ -72,7 +75,7 @@ test('the range is divided as by the original', () => {
   }
 });
 
-test('grants change the ring as in the original', () => {
+test('granting a range updates the ring the same way as in Weave Net 2', () => {
   for (const { name, before, after, grant, ...owned } of ops.grants) {
     const ring = load(before);
     const range = rangeFrom([grant.start, grant.end]);
@@ -88,7 +91,7 @@ test('grants change the ring as in the original', () => {
   }
 });
 
-test('transfers change the ring as in the original', () => {
+test('transferring the ranges of a peer updates the ring the same way as in Weave Net 2', () => {
   for (const { name, before, after, from, to, new_ranges: expected } of ops.transfers) {
     const ring = load(before);
     const taken = ring.transfer(parsePeerName(from), parsePeerName(to), HAND_OVER_INCREMENT);
@@ -97,9 +100,10 @@ test('transfers change the ring as in the original', () => {
   }
 });
 
-test('free counts are reported as in the original', () => {
+test('reporting free address counts updates the ring the same way as in Weave Net 2', () => {
   for (const { name, before, after, free, updated } of ops.report_free) {
-    // Where the original asserts, a count is given for a range of another peer.
+    // Skip the vectors in which Weave Net 2 panics because a count is reported for another peer's
+    // range.
     if (after === undefined) continue;
     const ring = load(before);
     const changed = ring.reportFree(({ start }) => {
@@ -111,7 +115,7 @@ test('free counts are reported as in the original', () => {
   }
 });
 
-test('owners are found as in the original', () => {
+test('range owner lookups match Weave Net 2', () => {
   for (const vector of ops.ownership) {
     const ring = load(vector.ring);
     for (const [address, owner] of Object.entries(vector.owner)) {
@@ -132,14 +136,15 @@ test('owners are found as in the original', () => {
   }
 });
 
-test('peers are asked for space about as often as by the original', () => {
+test('peers are chosen for space requests with about the same frequencies as in Weave Net 2', () => {
   const random = new SeededRandom(5);
   for (const vector of ops.choose_peers) {
     const ring = load(vector.ring);
     const range = rangeFrom([vector.start, vector.end]);
     const firsts = new Map<string, number>();
     const runs = 4000;
-    // The original does not find what reaches around the end into what lies before the first token.
+    // Weave Net 2 finds no owner for addresses before the first token, where the last range wraps
+    // around.
     if (range.end <= (ring.entries[0]?.token ?? 0)) {
       assert.deepEqual(vector.candidates, []);
       assert.deepEqual(ring.peersToAsk(range, random), [ring.ownerOf(range.start)]);

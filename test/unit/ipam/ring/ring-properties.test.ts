@@ -1,4 +1,4 @@
-/** Laws of the ring and of sets of ranges, over random histories. */
+/** Property tests for the ring and for range sets, using random event histories. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -18,7 +18,7 @@ import { showEntries } from './ring-vectors.js';
 
 const RANGE: AddressRange = { start: 64, end: 128 };
 const PEERS = [1, 2, 3] as PeerName[];
-/** Looks on and owns nothing. */
+/** A peer that owns no ranges. */
 const OBSERVER = 9 as PeerName;
 
 interface Event {
@@ -47,7 +47,7 @@ function merge(localPeer: PeerName, ours: RingState, theirs: RingState): RingSta
   return { ...ours, entries, seeds };
 }
 
-/** Copies of one ring as several peers have them after some time. */
+/** Applies the events and returns each peer's copy of the ring. */
 function copiesAfter(events: readonly Event[], mayTake: boolean): Ring[] {
   const rings = PEERS.map((peer) => {
     const ring = new Ring(RANGE, peer);
@@ -75,7 +75,7 @@ function copiesAfter(events: readonly Event[], mayTake: boolean): Ring[] {
 const owners = (ring: RingState): string[] =>
   ring.entries.map(({ token, peer, version }) => `${token} ${peer} ${version}`);
 
-test('seen from outside, merging commutes, associates and is idempotent', () => {
+test('ring merging on an observer is commutative, associative and idempotent', () => {
   fc.assert(
     fc.property(fc.array(event, { maxLength: 30 }), fc.boolean(), (events, mayTake) => {
       const [a, b, c] = copiesAfter(events, mayTake).map(({ state }) => state) as [
@@ -92,7 +92,7 @@ test('seen from outside, merging commutes, associates and is idempotent', () => 
   );
 });
 
-test('without take-overs owners never overlap, whatever they have heard of', () => {
+test('without takeovers, two peers never own overlapping ranges', () => {
   fc.assert(
     fc.property(fc.array(event, { maxLength: 40 }), (events) => {
       const taken = new RangeSet();
@@ -106,7 +106,7 @@ test('without take-overs owners never overlap, whatever they have heard of', () 
   );
 });
 
-test('a ring is always whole: every address has one owner', () => {
+test('every address in the ring always has exactly one owner', () => {
   fc.assert(
     fc.property(fc.array(event, { maxLength: 40 }), fc.boolean(), (events, mayTake) => {
       for (const ring of copiesAfter(events, mayTake)) {
@@ -122,7 +122,7 @@ test('a ring is always whole: every address has one owner', () => {
   );
 });
 
-test('a set of ranges is the set of its addresses', () => {
+test('a RangeSet behaves like a plain set of addresses', () => {
   const change = fc.record({
     add: fc.boolean(),
     start: fc.nat(60),
@@ -149,7 +149,7 @@ test('a set of ranges is the set of its addresses', () => {
   );
 });
 
-test('what is donated was free and is gone, and what is lost is told', () => {
+test('a donated range contains only free addresses, and losing ownership reports the lost ranges', () => {
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 64, max: 127 }), { maxLength: 40 }), (claims) => {
       const space = new Space(0);

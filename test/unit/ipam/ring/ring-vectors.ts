@@ -1,4 +1,4 @@
-/** The forms in which the golden data writes addresses, ranges and rings. */
+/** Converts addresses, ranges and rings from the format of the test vectors. */
 import { parseIpv4 } from '../../../../core/ipv4.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { RingState } from '../../../../ipam/interfaces.js';
@@ -19,7 +19,7 @@ export interface RingText {
   readonly seeds: readonly string[];
 }
 
-/** An end of 0.0.0.0 stands for 2^32. */
+/** Parses an address range. An end address of 0.0.0.0 means 2^32. */
 export function rangeFrom([start, end]: RangeText): AddressRange {
   return { start: parseIpv4(start), end: parseIpv4(end) || 2 ** 32 };
 }
@@ -39,7 +39,7 @@ export function ringFrom(text: RingText): RingState & { peer: PeerName } {
   };
 }
 
-/** One line per entry, for comparing. */
+/** Formats each ring entry as a string for comparison. */
 export function showEntries(entries: RingState['entries']): string[] {
   return entries.map(
     ({ token, peer, version, free }) => `${token} ${formatPeerName(peer)} v${version} f${free}`,

@@ -1,4 +1,4 @@
-/** Address arithmetic and the space set against what the original computed. */
+/** Tests address arithmetic and free space tracking against Weave Net 2 vectors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ipv4, parseCidr, parseIpv4 } from '../../../../core/ipv4.js';
@@ -43,26 +43,26 @@ interface AddressVectors {
 
 const vectors = loadVectors<AddressVectors>('ipam/address.json');
 
-test('CIDRs parse as in the original', () => {
+test('CIDR parsing matches Weave Net 2', () => {
   for (const { input, error, addr, range, host_range: host, is_subnet } of vectors.parse_cidr) {
     if (error !== undefined) {
       assert.throws(() => parseCidr(input), { code: 'cidr-invalid' }, input);
       continue;
     }
     const cidr = parseCidr(input.replace('/024', '/24'));
-    // The original wraps at 2^32, so that /0 has no addresses; here it has all.
+    // Weave Net 2 overflows at 2^32, so its /0 is empty. Here /0 contains every address.
     const expected = cidr.prefixLength === 0 ? { start: 0, end: 2 ** 32 } : rangeFrom(range);
     assert.equal(cidr.address, parseIpv4(addr), input);
     assert.deepEqual(rangeOf(cidr), expected, input);
     assert.equal(isSubnet(cidr), is_subnet, input);
     if (host === undefined || cidr.prefixLength > 30) continue;
-    // Its text has the last usable address; ours ends behind it.
+    // Compare the range of usable host addresses, which is checked only for /30 and larger subnets.
     assert.equal(hostRangeOf(cidr).start, parseIpv4(host[0]), input);
     assert.equal(hostRangeOf(cidr).end, parseIpv4(host[1]), input);
   }
 });
 
-test('addresses parse as in the original, but no IPv6 text is one', () => {
+test('IPv4 address parsing matches Weave Net 2, but rejects IPv6 notation', () => {
   for (const { input, error, uint32 } of vectors.parse_ip) {
     if (input.includes(':')) assert.throws(() => parseIpv4(input), { code: 'ip-invalid' }, input);
     else if (error === undefined) assert.equal(parseIpv4(input), uint32, input);
@@ -70,7 +70,7 @@ test('addresses parse as in the original, but no IPv6 text is one', () => {
   }
 });
 
-test('ranges are cut, joined and written as in the original', () => {
+test('address ranges are split, merged and formatted the same way as in Weave Net 2', () => {
   for (const vector of vectors.ranges) {
     const range = rangeFrom(vector.range);
     assert.equal(formatRange(range), vector.string);
@@ -86,11 +86,11 @@ test('ranges are cut, joined and written as in the original', () => {
   }
 });
 
-test('a range may end behind the last address of all', () => {
+test('an address range can include 255.255.255.255', () => {
   assert.deepEqual(rangeOf(parseCidr('255.255.255.0/24')), { start: 0xffffff00, end: 2 ** 32 });
 });
 
-test('subnets that are too small or not aligned are refused with the original texts', () => {
+test('undersized and misaligned subnets are rejected with the Weave Net 2 error messages', () => {
   const code = 'ipam-subnet-invalid';
   const small = 'invalid subnet - smaller than minimum size 4: 10.0.0.1/31';
   assert.throws(() => parseSubnet('10.0.0.1/31'), { code, message: small });
@@ -111,8 +111,9 @@ interface SpaceStep {
 }
 
 /**
- * The original gives away a half only if it is not more than half of the free addresses, rounded
- * down: with one address in use a quarter. What we give instead.
+ * Donations that intentionally differ from the vectors. Weave Net 2 never donates more than half of
+ * the free addresses, rounded down, so it donates only a quarter once one address is in use. This
+ * allocator donates half.
  */
 const HALVES: Readonly<Record<string, { step: number; given: RangeText }>> = {
   'donate with one allocated address at the bottom (typical second peer joins)': {
@@ -177,7 +178,7 @@ function union(ranges: readonly AddressRange[]): AddressRange[] {
   return out;
 }
 
-test('the space set follows recorded sequences of the original', () => {
+test('free space tracking matches the operation sequences recorded from Weave Net 2', () => {
   const { sequences } = loadVectors<{ sequences: { name: string; steps: SpaceStep[] }[] }>(
     'ipam/space.json',
   );

@@ -1,10 +1,13 @@
-/** The set of our own addresses, where it differs from the original's (range-vectors.test.ts). */
+/**
+ * Tests local address allocation where it differs from Weave Net 2. See range-vectors.test.ts for
+ * the shared behaviour.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ipv4 } from '../../../../core/ipv4.js';
 import { Space } from '../../../../ipam/space/space.js';
 
-test('an address that was freed last is handed out last', () => {
+test('the most recently freed address is reallocated last', () => {
   const space = new Space(2);
   const all = { start: 100, end: 104 };
   space.setOwned([all]);

@@ -1,4 +1,7 @@
-/** eBPF maps and programs in the real kernel. Skipped where it refuses them. */
+/**
+ * Tests eBPF maps and programs against the real kernel. The tests are skipped if the kernel does
+ * not allow eBPF.
+ */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { BpfMap, BpfProgram, mapsOfProgram } from '../../../../sys/bpf/bpf.js';
@@ -20,7 +23,9 @@ import { addNetns } from '../netns-lab.js';
 const key = (value: number): Uint8Array => Uint8Array.of(value, 0, 0, 0);
 const FRAME = new Uint8Array(64).fill(7);
 
-/** Counts each packet by its length, then lets it pass. */
+/**
+ * Loads a program that counts and passes packets whose length is in its map, and drops all others.
+ */
 function countingProgram(t: TestContext): { map: BpfMap; program: BpfProgram } {
   const shape = { type: 'hash', keyBytes: 4, valueBytes: 8, maxEntries: 4 } as const;
   const map = BpfMap.create('test_lengths', shape);
@@ -47,7 +52,7 @@ function countingProgram(t: TestContext): { map: BpfMap; program: BpfProgram } {
   return { map, program };
 }
 
-/** Makes the kernel send signals to this process. */
+/** Starts a timer that sends SIGALRM to this process periodically. */
 function startAlarms(t: TestContext, intervalMicros: number): void {
   const setitimer = declare<(which: number, value: number, old: number) => number>(
     'int setitimer(int, uintptr_t, uintptr_t)',
@@ -67,7 +72,7 @@ function startAlarms(t: TestContext, intervalMicros: number): void {
   });
 }
 
-test('signals do not keep a program from being loaded', (t) => {
+test('an eBPF program loads even if signals interrupt the verifier', (t) => {
   if (!requireBpf(t)) return;
   const code = new BpfAssembler().set(0, Verdict.pass);
   for (let i = 0; i < 3000; i++) code.set(1, i);
@@ -78,12 +83,13 @@ test('signals do not keep a program from being loaded', (t) => {
     return performance.now() - startedMs;
   };
   const usualMs = Math.min(...Array.from({ length: 20 }, load));
-  // Most attempts are interrupted, but the one after a signal has time enough.
+  // With this interval most loads are interrupted, but a retry right after a signal has time to
+  // finish.
   startAlarms(t, Math.round(usualMs * 1500));
   for (let i = 0; i < 100; i++) load();
 });
 
-test('the assembler writes what the instruction set says', () => {
+test('the eBPF assembler encodes instructions according to the instruction set specification', () => {
   const code = new BpfAssembler()
     .set(0, -2)
     .jumpIf(0, '>', 5, 'end')
@@ -98,7 +104,7 @@ test('the assembler writes what the instruction set says', () => {
   assert.throws(() => new BpfAssembler().label('a').label('a'), { code: 'bpf-assembly' });
 });
 
-test('a map keeps, lists and forgets what is written to it', (t) => {
+test('an eBPF hash map stores, lists and deletes entries', (t) => {
   if (!requireBpf(t)) return;
   const shape = { type: 'hash', keyBytes: 4, valueBytes: 3, maxEntries: 2 } as const;
   const map = BpfMap.create('test_map', shape);
@@ -115,7 +121,7 @@ test('a map keeps, lists and forgets what is written to it', (t) => {
   assert.deepEqual(map.keys(), [key(2)]);
 });
 
-test('all values of an array are read together', (t) => {
+test('all values of an eBPF array map can be read in one call', (t) => {
   if (!requireBpf(t)) return;
   const shape = { type: 'array', keyBytes: 4, valueBytes: 16, maxEntries: 4096 } as const;
   const map = BpfMap.create('test_array', shape);
@@ -128,7 +134,7 @@ test('all values of an array are read together', (t) => {
   assert.ok(values.subarray(0, -16).every((byte) => byte === 0));
 });
 
-test('a program runs over packets and shares a map with us', (t) => {
+test('an eBPF program processes packets and updates a map shared with user space', (t) => {
   if (!requireBpf(t)) return;
   const { map, program } = countingProgram(t);
   assert.equal(program.test(FRAME).result, Verdict.pass);
@@ -137,7 +143,7 @@ test('a program runs over packets and shares a map with us', (t) => {
   assert.deepEqual(map.get(key(FRAME.length)), Uint8Array.of(2, 0, 0, 0, 0, 0, 0, 0));
 });
 
-test('what the verifier says about a bad program is in the error', (t) => {
+test('the error for a rejected eBPF program includes the verifier log', (t) => {
   if (!requireBpf(t)) return;
   const reading = new BpfAssembler().load(8, 0, 0, 0).exit();
   assert.throws(() => BpfProgram.load('test_bad', reading.assemble()), {
@@ -146,7 +152,7 @@ test('what the verifier says about a bad program is in the error', (t) => {
   });
 });
 
-test('a program stays on an interface, is replaced there, and leads to its maps', (t) => {
+test('an eBPF program can be attached to an interface, inspected, replaced and detached', (t) => {
   if (!requireBpf(t)) return;
   const netns = addNetns(t, 'tc');
   const { program } = countingProgram(t);
@@ -177,7 +183,7 @@ test('a program stays on an interface, is replaced there, and leads to its maps'
   });
 });
 
-test('a program takes the place of one that an earlier version has attached as a filter', (t) => {
+test('attaching an eBPF program replaces a tc filter left by an earlier version', (t) => {
   if (!requireBpf(t)) return;
   const netns = addNetns(t, 'tc');
   const { program } = countingProgram(t);

@@ -1,5 +1,6 @@
 /**
- * The library that deploy/package/libaegis.sh builds, by the test vectors of RFC 10032, A.3.
+ * Tests the library built by deploy/package/libaegis.sh against the vectors in RFC 10032, appendix
+ * A.3.
  *
  * @tools aegis
  */
@@ -18,7 +19,10 @@ const NONCE = fromHex(`100002${'00'.repeat(29)}`);
 const range = (from: number, to: number): string =>
   toHex(Uint8Array.from({ length: to - from }, (_, i) => from + i));
 
-/** Additional data, plaintext (null: forged), ciphertext, tag. */
+/**
+ * Each vector lists the associated data, the plaintext (null for a forgery), the ciphertext and the
+ * tag.
+ */
 const VECTORS: readonly (readonly [string, string | null, string, string])[] = [
   ['', '00'.repeat(16), '754fc3d8c973246dcc6d741412a4b236', '3fe91994768b332ed7f570a19ec5896e'],
   ['', '', '', 'e3def978a0f054afd1e761d7553afba3'],
@@ -38,7 +42,7 @@ const VECTORS: readonly (readonly [string, string | null, string, string])[] = [
   [range(0, 8), null, 'f373079ed84b2709faee37358458', 'c60b9c2d33ceb058f96e6dd03c215653'],
 ];
 
-test('the cipher is AEGIS-256', (t) => {
+test('libaegis matches the AEGIS-256 test vectors', (t) => {
   if (!requireAegis(t)) return;
   for (const [aad, plaintext, ciphertext, tag] of VECTORS) {
     const opened = openAegis(KEY, NONCE, fromHex(aad), fromHex(ciphertext + tag));
@@ -46,7 +50,7 @@ test('the cipher is AEGIS-256', (t) => {
   }
 });
 
-test('a library that makes something else of a datagram is not used', () => {
+test('a cipher library that fails the AEGIS self-test is not used', () => {
   assert.equal(loadAegis() === null, aegisAead() === null);
   assert.equal(loadAegis(portableAead()), null);
 });

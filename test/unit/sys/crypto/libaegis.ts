@@ -1,11 +1,11 @@
-/** The cipher's library as any program would call it. */
+/** Calls libaegis directly, as a reference for the cipher tests. */
 import { packageFile } from '../../../../core/io/package-file.js';
 import { CallList, findFunction } from '../../../../sys/crypto/call-list.js';
 import { Memory } from '../../../../sys/memory.js';
 
 const TAG_BYTES = 16;
 
-/** @param sealed text ‖ tag. @returns null if it is forged. */
+/** Decrypts `sealed` (ciphertext ‖ tag). Returns the plaintext, or null if authentication fails. */
 export function openAegis(
   key: Uint8Array,
   nonce: Uint8Array,

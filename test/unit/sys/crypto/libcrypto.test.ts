@@ -1,5 +1,5 @@
 /**
- * All implementations against node:crypto, byte for byte, and against misuse.
+ * Tests every AEAD implementation against a reference, byte for byte, and against misuse.
  *
  * @tools aegis
  */
@@ -21,7 +21,10 @@ const CONTEXT = Uint8Array.of(1, 2, 3, 4, 5, 6, 0, 1, 0x57, 0x4e, 1);
 const MAX_PLAINTEXT = 65_511;
 const OFFSET = 21;
 
-/** OpenSSL also as on processors that can't run a list of calls. */
+/**
+ * All available implementations, including the fallbacks for CPUs that do not support batched
+ * native calls.
+ */
 const available: AeadFactory[] = [
   processAead(),
   processAead(() => new CallList(false)),
@@ -30,11 +33,14 @@ const available: AeadFactory[] = [
   aegisAead(() => new CallList(false)),
 ].filter((aead) => aead !== null);
 const isAegis = (library: string): boolean => library === 'libaegis';
-/** Another implementation of the same cipher, or another way to the same. */
+/** Returns a second implementation of the same cipher, for cross-checking. */
 const otherOf = (library: string): AeadFactory =>
   isAegis(library) ? (aegisAead(() => new CallList(false)) as AeadFactory) : portableAead();
 
-/** As the design says it: nonce salt ‖ counter, authenticated context ‖ plaintext length. */
+/**
+ * Decrypts a datagram as the protocol specifies: the nonce is salt ‖ counter, and the associated
+ * data is context ‖ plaintext length.
+ */
 function reference(sealed: Uint8Array, library: string): Uint8Array {
   const textBytes = sealed.length - 24;
   const nonce = Buffer.concat([SALT, sealed.subarray(0, 8)]);
@@ -54,12 +60,12 @@ function reference(sealed: Uint8Array, library: string): Uint8Array {
   return Buffer.concat([cipher.update(sealed.subarray(8, 8 + textBytes)), cipher.final()]);
 }
 
-test('Node on this machine lets us call its OpenSSL', () => {
+test('the OpenSSL library inside Node can be called directly', () => {
   assert.match(processAead()?.library ?? '', /^OpenSSL 3/);
   assert.notEqual(loadAead().library, 'node:crypto');
 });
 
-test('a group is sealed and opened as its datagrams would be one by one', () => {
+test('sealing and opening a batch gives the same result as processing each datagram separately', () => {
   const STRIDE = 150;
   for (const { makeSealer, makeOpener, library } of available) {
     for (const [count, lastBytes] of [
@@ -78,7 +84,7 @@ test('a group is sealed and opened as its datagrams would be one by one', () => 
       const reference = otherOf(library).makeSealer(KEY, SALT, CONTEXT);
       for (let i = 0; i < count; i++) reference.seal(single, OFFSET + i * STRIDE, bytesOf(i));
       assert.ok(Buffer.from(group).equals(single), `${library}, ${count}`);
-      // The counter goes on behind the group.
+      // The counter continues from the end of the batch.
       const next = new Uint8Array(32);
       sealer.seal(next, 0, 8);
       assert.equal(new DataView(next.buffer).getUint32(4), count);
@@ -102,7 +108,7 @@ test('a group is sealed and opened as its datagrams would be one by one', () => 
   }
 });
 
-test('keys that take turns, in both directions and groups of any size, do not mix', () => {
+test('interleaving batches with different keys does not mix up cipher state', () => {
   const STRIDE = 60;
   const step = fc.record({ key: fc.nat(2), count: fc.integer({ min: 1, max: 6 }) });
   const keys = [0, 1, 2].map((i) => KEY.map((byte) => byte + i));
@@ -137,7 +143,7 @@ test('keys that take turns, in both directions and groups of any size, do not mi
   );
 });
 
-test('datagrams of all sizes are those of node:crypto, with counters from 0', () => {
+test('sealed datagrams of all sizes match the reference cipher, with counters starting at 0', () => {
   const sizes = fc.array(
     fc.oneof(fc.nat(100), fc.nat(2000), fc.nat(MAX_PLAINTEXT), fc.constantFrom(0, MAX_PLAINTEXT)),
     { minLength: 1, maxLength: 6 },
@@ -157,7 +163,7 @@ test('datagrams of all sizes are those of node:crypto, with counters from 0', ()
           assert.ok(text.equals(reference(sealed, library)), library);
           assert.ok(opener.open(buffer, OFFSET, sealed.length), library);
           assert.ok(text.equals(buffer.subarray(OFFSET + 8, OFFSET + 8 + textBytes)), library);
-          // Nothing outside is touched.
+          // Bytes outside the datagram are not modified.
           assert.ok(buffer.subarray(0, OFFSET).every((byte) => byte === 0));
           assert.ok(buffer.subarray(OFFSET + textBytes + 24).every((byte) => byte === 0));
         });
@@ -169,7 +175,7 @@ test('datagrams of all sizes are those of node:crypto, with counters from 0', ()
   );
 });
 
-test('each opens what the other sealed, in any order and as often as it comes', () => {
+test('AEAD implementations open datagrams sealed by each other, even if reordered or repeated', () => {
   for (const from of available) {
     const sealer = from.makeSealer(KEY, SALT, CONTEXT);
     const sealed = Array.from({ length: 5 }, (_, i) => {
@@ -189,7 +195,7 @@ test('each opens what the other sealed, in any order and as often as it comes', 
   }
 });
 
-test('any changed bit, a cut end, another key, salt or context do not open', () => {
+test('a datagram fails to open if it is modified or truncated, or if the key, salt or context differs', () => {
   for (const { makeOpener, library } of available) {
     const sealed = new Uint8Array(24 + 50);
     otherOf(library).makeSealer(KEY, SALT, CONTEXT).seal(sealed, 0, 50);
@@ -210,12 +216,12 @@ test('any changed bit, a cut end, another key, salt or context do not open', () 
     ]) {
       assert.equal(wrong.open(sealed.slice(), 0, sealed.length), false, library);
     }
-    // Failures leave nothing behind.
+    // The opener still works after failures.
     assert.equal(opener.open(sealed.slice(), 0, sealed.length), true, library);
   }
 });
 
-test('the caller may wipe what it gave; destroyed, nothing works', () => {
+test('a cipher keeps its own copy of the key and stops working once destroyed', () => {
   for (const { makeSealer, makeOpener, library } of available) {
     const given = [KEY.slice(), SALT.slice(), CONTEXT.slice()] as const;
     const [sealer, opener] = [makeSealer(...given), makeOpener(...given)];
@@ -230,7 +236,7 @@ test('the caller may wipe what it gave; destroyed, nothing works', () => {
   }
 });
 
-test('lengths that would reach other memory are refused', () => {
+test('the AEAD wrappers reject offsets and lengths that are out of bounds', () => {
   for (const { makeSealer, makeOpener } of available) {
     const [sealer, opener] = [makeSealer(KEY, SALT, CONTEXT), makeOpener(KEY, SALT, CONTEXT)];
     const buffer = new Uint8Array(64);

@@ -1,4 +1,4 @@
-/** All libraries give the same bytes in place, and notice forgeries. */
+/** Tests that every secretbox library produces the same bytes in place and detects forgeries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -18,7 +18,7 @@ async function available(): Promise<Secretbox[]> {
   return all.filter((box) => box !== null);
 }
 
-test('every library seals to the bytes of the reference and opens them again', async () => {
+test('every secretbox library matches the reference output and opens it again', async () => {
   const boxes = await available();
   fc.assert(
     fc.property(
@@ -35,7 +35,7 @@ test('every library seals to the bytes of the reference and opens them again', a
           assert.deepEqual(sealed, expected, box.library);
           assert.ok(box.open(buffer, OFFSET, expected.length, nonce, key), box.library);
           assert.deepEqual(buffer.slice(OFFSET + 16, OFFSET + expected.length), text);
-          // Nothing outside the box is touched.
+          // Bytes outside the box are not modified.
           assert.ok(buffer.subarray(0, OFFSET).every((byte) => byte === 0));
           assert.ok(buffer.subarray(OFFSET + expected.length).every((byte) => byte === 0));
         }
@@ -45,7 +45,7 @@ test('every library seals to the bytes of the reference and opens them again', a
   );
 });
 
-test('a changed bit, a short box and a wrong key do not open', async () => {
+test('a secretbox fails to open if it is modified or truncated, or if the key is wrong', async () => {
   const nonce = new Uint8Array(24).fill(1);
   const key = new Uint8Array(32).fill(2);
   const sealed = secretboxSeal(new Uint8Array(100).fill(3), nonce, key);
@@ -63,7 +63,7 @@ test('a changed bit, a short box and a wrong key do not open', async () => {
   }
 });
 
-test('lengths that would reach other memory are refused', () => {
+test('the secretbox wrapper rejects offsets and lengths that are out of bounds', () => {
   const box = systemSecretbox();
   if (box === null) return;
   const [nonce, key] = [new Uint8Array(24), new Uint8Array(32)];
@@ -75,6 +75,6 @@ test('lengths that would reach other memory are refused', () => {
   assert.throws(() => box.seal(buffer, 0, 10, nonce, key.subarray(1)), RangeError);
 });
 
-test('there is always a library', async () => {
+test('a libsodium implementation of secretbox is always available', async () => {
   assert.match((await loadSecretbox()).library, /sodium/);
 });

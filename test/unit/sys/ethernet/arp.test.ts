@@ -1,4 +1,4 @@
-/** Gratuitous ARP. */
+/** Tests building and sending gratuitous ARP packets. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIpv4 } from '../../../../core/ipv4.js';
@@ -15,13 +15,13 @@ import { addNetns, cable } from '../netns-lab.js';
 const ARP_HEX =
   'ffffffffffff0a0b0c0d0e0f0806000108000604000' + '10a0b0c0d0e0f0a20000100000000000' + '00a200001';
 
-test('the gratuitous ARP has the bytes of RFC 5227', () => {
+test('a gratuitous ARP packet has the format specified by RFC 5227', () => {
   const memory = new Memory(42);
   writeGratuitousArp(memory.view, 0, 0x0a0b0c0d0e0f as Mac, parseIpv4('10.32.0.1'));
   assert.equal(Buffer.from(memory.bytes).toString('hex'), ARP_HEX);
 });
 
-test('a gratuitous ARP reaches the other end of the cable', (t) => {
+test('a gratuitous ARP packet reaches the other end of a veth pair', (t) => {
   if (!requireNetns(t)) return;
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
   cable(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24');
@@ -30,7 +30,8 @@ test('a gratuitous ARP reaches the other end of the cable', (t) => {
     libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, ETH_P_ARP_BE),
   );
   t.after(() => libc.close(listener));
-  // A cable just plugged in may lose the first frames: the kernel takes note of the carrier later.
+  // A new link may drop its first frames, because the kernel processes the carrier change
+  // asynchronously.
   const arrived = new PollSet([listener]);
   for (let attempt = 0; attempt < 10; attempt++) {
     withNetns(left.path, () => sendGratuitousArp('e0', parseIpv4('10.8.0.7')));

@@ -1,5 +1,5 @@
 /**
- * A TAP device as port of a bridge, with a workload behind the bridge:
+ * Tests a TAP device used as a bridge port, with a workload attached to the same bridge:
  *
  *   host netns:  tap ── br0 ── v0 ═══ v1  :workload netns
  */
@@ -23,24 +23,24 @@ function openIn(netns: TestNetns, name: string, persist?: boolean): Tap {
 }
 
 const isArp = (frame: Memory): boolean => frame.view.getUint16(12) === 0x0806;
-/** The workload's multicast reports are IPv4 too. */
+/** Matches ICMP only, because the workload's IGMP reports are also IPv4 packets. */
 const isEcho = (frame: Memory): boolean =>
   frame.view.getUint16(12) === 0x0800 && frame.bytes[23] === 1;
 
-/** A frame that does not come by then is lost. */
+/** How long to wait for a frame before treating it as lost. */
 const FRAME_LIMIT_MS = 30_000;
 
-/** @returns the length of the first frame that fits; null: none came. */
-function readFrame(tap: Tap, memory: Memory, fits: (frame: Memory) => boolean): number | null {
+/** Reads frames until `matches` accepts one. Returns its length, or null on timeout. */
+function readFrame(tap: Tap, memory: Memory, matches: (frame: Memory) => boolean): number | null {
   const poll = new PollSet([tap.fd]);
   while (poll.wait(FRAME_LIMIT_MS) > 0) {
     const bytes = tap.read(memory.address, memory.bytes.length);
-    if (bytes >= 14 && fits(memory)) return bytes;
+    if (bytes >= 14 && matches(memory)) return bytes;
   }
   return null;
 }
 
-test('frames pass both ways between a TAP device and a workload behind a bridge', async (t) => {
+test('frames pass in both directions between a TAP device and a workload on the same bridge', async (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   const host = addNetns(t, 'host');
   const workload = addNetns(t, 'wl');
@@ -56,7 +56,10 @@ test('frames pass both ways between a TAP device and a workload behind a bridge'
   assert.equal(await pingLost(t, workload, '10.9.0.1', tap, memory), false);
 });
 
-/** Answers the workload's ARP question and echo request through the TAP device. */
+/**
+ * Pings from the workload and answers its ARP and echo requests through the TAP device. Returns
+ * true if the ping fails.
+ */
 async function pingLost(
   t: TestContext,
   workload: TestNetns,
@@ -72,7 +75,7 @@ async function pingLost(
   const arp = readFrame(tap, memory, isArp);
   assert.ok(arp !== null && arp >= 42, 'an ARP question arrived');
   assert.equal(view.getUint16(20), 1);
-  // Turn the question into the answer: swap the parties, our address 02:00:00:00:00:01.
+  // Turn the ARP request into a reply from 02:00:00:00:00:01 by swapping sender and target.
   const mac = Uint8Array.of(2, 0, 0, 0, 0, 1);
   bytes.copyWithin(0, 6, 12);
   bytes.set(mac, 6);
@@ -91,14 +94,15 @@ async function pingLost(
   bytes.set(source, 30);
   assert.equal(bytes[34], 8);
   bytes[34] = 0;
-  // The type fell by 8 in the high byte of a word, so the checksum rises by as much.
+  // The ICMP type is the high byte of a word and decreased by 8, so the checksum increases by
+  // 0x0800.
   const sum = view.getUint16(36) + 0x0800;
   view.setUint16(36, (sum & 0xffff) + (sum >> 16));
   assert.equal(tap.write(memory.address, echo), echo);
   return (await exit) !== 0;
 }
 
-test('an empty device says EAGAIN, one that is down EIO, a deleted one EBADFD', (t) => {
+test('a TAP device returns EAGAIN when empty, EIO when down and EBADFD when deleted', (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   const host = addNetns(t, 'host');
   const tap = openIn(host, 'wtap');
@@ -114,7 +118,7 @@ test('an empty device says EAGAIN, one that is down EIO, a deleted one EBADFD', 
   assert.equal(tap.write(memory.address, 60), -Errno.EBADFD);
 });
 
-test('a persistent device is adopted, one in use and one of another kind are refused', (t) => {
+test('a persistent TAP device is reused, but a busy device or a non-TAP device is rejected', (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   const host = addNetns(t, 'host');
   const first = openIn(host, 'wtap', true);
@@ -133,14 +137,14 @@ test('a persistent device is adopted, one in use and one of another kind are ref
   assert.equal(existsSync('/sys/class/net/wtap'), false, 'nothing appeared in our own namespace');
 });
 
-test('a burst waits until it is read', (t) => {
+test('a TAP device queues a burst of frames without loss', (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   const host = addNetns(t, 'host');
   const tap = openIn(host, 'wtap');
   t.after(() => tap.close());
   sysctl(host.name, 'net.ipv6.conf.wtap.disable_ipv6', '1');
   host.ip('link', 'set', 'wtap', 'up');
-  // An image of 640x480 pixels in frames of 1,344 bytes of data.
+  // The number of 1,344-byte payloads in one 640x480 RGB image.
   const burst = 686;
   const frame = Buffer.alloc(60, 2);
   withNetns(host.path, () => {
@@ -152,7 +156,7 @@ test('a burst waits until it is read', (t) => {
   assert.equal(read, burst);
 });
 
-test('a device for several queues replaces one for a single queue, and also works with one', (t) => {
+test('a single-queue TAP device is replaced by a multi-queue one, which can also be opened with one queue', (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   const netns = addNetns(t, 'queues');
   const leave = (options: Partial<TapOptions>): string => {

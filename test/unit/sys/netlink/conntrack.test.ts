@@ -1,4 +1,4 @@
-/** Connections that the kernel of this machine tracks, deleted by address. */
+/** Tests deleting conntrack entries by IP address against the real kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
@@ -7,7 +7,9 @@ import { withNetns } from '../../../../sys/netns.js';
 import { Lab } from '../../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../../support/requirements.js';
 
-/** Connections are tracked while a rule asks for them. The last address is that of a service. */
+/**
+ * Rules that enable conntrack, and DNAT a service address (ending in 9) to a backend (ending in 3).
+ */
 const RULES = `
   table inet t {
     chain tracked { type filter hook output priority 0; ct state new accept; }
@@ -23,7 +25,7 @@ for (const { family, prefix, bits } of [
   { family: 4, prefix: '10.0.0.', bits: 32 },
   { family: 6, prefix: 'fd00::', bits: 128 },
 ]) {
-  test(`IPv${family} connections end for the given addresses only, also behind a service`, async (t) => {
+  test(`IPv${family} conntrack entries are deleted only for the given addresses, including DNAT targets`, async (t) => {
     if (!requireNetns(t) || !requireTool(t, 'nft') || !requireTool(t, 'ping')) return;
     const lab = Lab.forTest(t);
     const netns = lab.addNetns('tracked');

@@ -1,4 +1,4 @@
-/** Bytes of netlink messages: written as the kernel documents them, read whatever comes. */
+/** Tests encoding and decoding of netlink messages, including malformed input. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -12,14 +12,14 @@ import {
   textOf,
 } from '../../../../sys/netlink/netlink-message.js';
 
-test('a request to set interface 1 up: header, then struct ifinfomsg (rtnetlink(7))', () => {
+test('a netlink request to bring a link up is encoded as described in rtnetlink(7)', () => {
   const writer = new NetlinkWriter(16, NLM_F_REQUEST | NLM_F_ACK);
   writer.u8(0, 0).u16(0).u32(1).u32(1).u32(1);
   const expected = '20000000100005000700000000000000' + '00000000010000000100000001000000';
   assert.equal(writer.finish(7).toString('hex'), expected);
 });
 
-test('attributes are padded, nested ones carry their length and flag', () => {
+test('netlink attributes are padded, and nested attributes have the correct length and flag', () => {
   const writer = new NetlinkWriter(1, 0).nest(18, (inner) => inner.attributeText(1, 'veth'));
   assert.equal(
     writer.finish(0).subarray(16).toString('hex'),
@@ -27,7 +27,7 @@ test('attributes are padded, nested ones carry their length and flag', () => {
   );
 });
 
-test('what is written is read again', () => {
+test('netlink messages and attributes survive a round trip', () => {
   const values = fc.array(fc.tuple(fc.nat(63), fc.uint8Array({ maxLength: 40 })), {
     maxLength: 20,
   });
@@ -48,7 +48,7 @@ test('what is written is read again', () => {
   assert.equal(textOf(Buffer.from('name\0rest')), 'name');
 });
 
-test('random bytes give values or a DecodeError', () => {
+test('the netlink parsers throw only DecodeError on random input', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), (bytes) => {
       for (const parse of [parseMessages, parseAttributes]) {

@@ -1,4 +1,4 @@
-/** Lists that the kernel writes in pieces, while interfaces and rules come and go. */
+/** Tests netlink dumps that are interrupted by concurrent changes (NLM_F_DUMP_INTR). */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { readWhole } from '../../../../sys/netlink/netlink.js';
@@ -19,7 +19,7 @@ const message = (type: number, text: string, flags = 0): NetlinkMessage => ({
 const [a, b] = [message(RTM_NEWLINK, 'a'), message(RTM_NEWLINK, 'b')];
 const end = message(NLMSG_DONE, '');
 
-test('a list that changed while it was written is read again, for what it may have left out', () => {
+test('an interrupted netlink dump is retried until it is consistent', () => {
   const readings = [
     [a, message(NLMSG_DONE, '', NLM_F_DUMP_INTR)],
     [message(RTM_NEWLINK, 'b', NLM_F_DUMP_INTR), end],
@@ -33,7 +33,7 @@ test('a list that changed while it was written is read again, for what it may ha
   assert.equal(readings.length, 1);
 });
 
-test('a list that never stands still is taken as it is at last', () => {
+test('a netlink dump that is always interrupted returns the last result after limited retries', () => {
   let readings = 0;
   const last = readWhole(() => [message(RTM_NEWLINK, `${++readings}`, NLM_F_DUMP_INTR), end]);
   assert.equal(last[0]?.body.toString(), `${readings}`);

@@ -1,10 +1,10 @@
-/** Transactions of nftables whose answer does not arrive. */
+/** Tests nftables transactions whose netlink reply is lost. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Received } from '../../../../sys/netlink/netfilter-socket.js';
 import { NftablesBatch } from '../../../../sys/netlink/nftables-batch.js';
 
-test('an error for which the kernel had no memory is no success', () => {
+test('an nftables transaction fails with ENOBUFS if the kernel drops its reply', () => {
   const answers: Received[] = ['lost', 'nothing'];
   const socket = { send: () => undefined, receive: () => answers.shift() ?? 'nothing' };
   const batch = new NftablesBatch(2).addTable('weave');

@@ -1,4 +1,4 @@
-/** Elements of sets and chains at hooks, as the kernel of this machine takes them. */
+/** Tests updating nftables set elements and base chains against the real kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NftablesElements } from '../../../../sys/netlink/nftables-elements.js';
@@ -11,7 +11,7 @@ const ONE = 'add table bridge t\nadd set bridge t s { type ifname; flags timeout
 
 const keyOf = (name: string): Buffer => Buffer.from(name.padEnd(16, '\0'), 'latin1');
 
-test('elements are changed in one transaction, and listed with what belongs to them', (t) => {
+test('nftables set elements are updated atomically and listed with their comments and timeouts', (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('rules');
@@ -43,7 +43,7 @@ test('elements are changed in one transaction, and listed with what belongs to t
   assert.equal(elements.list('s', 't').length, 2);
 });
 
-test('a chain is hooked and unhooked, any number of times', async (t) => {
+test('attaching a chain to a netfilter hook and detaching it are both idempotent', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('rules');

@@ -1,5 +1,5 @@
 /**
- * Chains and rules as the kernel of this machine lists them.
+ * Tests listing nftables chains and rules from the real kernel.
  *
  * @tools iptables
  */
@@ -32,7 +32,7 @@ table ip t {
 table inet t { chain input { }; }
 `;
 
-test('chains with their hooks, and a fingerprint that changes with what the table does', async (t) => {
+test('chains are listed with their hooks, and the table fingerprint changes only with the configuration', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('rules');
@@ -50,7 +50,7 @@ test('chains with their hooks, and a fingerprint that changes with what the tabl
     { family: 2, table: 't', name: 'inner', hook: null },
     { family: 1, table: 't', name: 'input', hook: null },
   ]);
-  // What counters count does not matter, nor what rules or time do with sets.
+  // The fingerprint ignores counter values, and set elements that are dynamic or have a timeout.
   lab.ip(netns, ['link set lo up']);
   lab.nft(netns, 'add rule ip t input ip daddr 127.0.0.1 udp dport 9 update @seen { ip saddr }');
   const first = read();
@@ -85,7 +85,7 @@ test('chains with their hooks, and a fingerprint that changes with what the tabl
   }
 });
 
-test('rules of nft and of iptables are told apart by what they do', async (t) => {
+test('rules created by nft and by iptables-nft are listed with their matches and verdicts', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft') || !requireTool(t, 'iptables-nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('rules');

@@ -1,10 +1,10 @@
-/** Reading what the kernel reports about packets, of which workloads may cause any number. */
+/** Tests reading nftables packet traces, which workloads can generate in unlimited numbers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NetfilterSocket } from '../../../../sys/netlink/netfilter-socket.js';
 import { PacketTrace } from '../../../../sys/netlink/packet-trace.js';
 
-test('a flood of traced packets does not hold up the router', (t) => {
+test('a flood of traced packets does not block the event loop', (t) => {
   let reads = 0;
   const receive = (): 'lost' => {
     reads += 1;

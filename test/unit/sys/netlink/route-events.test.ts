@@ -1,4 +1,7 @@
-/** Changes of a namespace's network are noticed, those of bridge ports are not. */
+/**
+ * Tests that network changes in a namespace are detected, and that changes to bridge ports are
+ * ignored.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -9,10 +12,11 @@ import { requireNetns } from '../../../support/requirements.js';
 import { waitFor } from '../../../support/wait.js';
 import { addNetns } from '../netns-lab.js';
 
-test('addresses, routes and interfaces count, ports of bridges do not', async (t) => {
+test('address, route and link changes are reported, but bridge port changes are ignored', async (t) => {
   if (!requireNetns(t)) return;
   const netns = addNetns(t, 'ev');
-  // A bridge without an address of its own takes the lowest one of its ports, which is a change.
+  // Give the bridge a fixed MAC address. Otherwise it would inherit the lowest one of its ports,
+  // which counts as a change.
   netns.ip('link', 'add', 'br0', 'address', '02:00:00:00:00:01', 'type', 'bridge');
   netns.ip('link', 'add', 'v0', 'type', 'veth', 'peer', 'name', 'v1');
   netns.ip('link', 'set', 'v0', 'master', 'br0');
@@ -21,7 +25,7 @@ test('addresses, routes and interfaces count, ports of bridges do not', async (t
   assert.equal(events.take(), false);
   netns.ip('link', 'set', 'v0', 'alias', 'some-container');
   assert.equal(events.take(), false);
-  // A container starts and ends.
+  // Simulate a container that starts and stops.
   const pod = addNetns(t, 'pod');
   const pair = ['type', 'veth', 'peer', 'name', 'eth0', 'netns', pod.name];
   netns.ip('link', 'add', 'v2', 'master', 'br0', ...pair);
@@ -30,7 +34,7 @@ test('addresses, routes and interfaces count, ports of bridges do not', async (t
   assert.equal(events.take(), false);
   netns.ip('link', 'set', 'v1', 'up');
   assert.equal(events.take(), true);
-  // The kernel tells a little later that the other end is down.
+  // The kernel reports asynchronously that the veth peer is down.
   const state = /state LOWERLAYERDOWN/;
   await waitFor('end of the change', 10_000, () => state.test(netns.ip('link', 'show', 'v1')));
   events.take();

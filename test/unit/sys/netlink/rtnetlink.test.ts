@@ -1,4 +1,4 @@
-/** Interfaces by netlink, against the kernel. */
+/** Tests managing links, addresses, routes and rules over rtnetlink against the real kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, isLinkLocal, networkOf, parseCidr, parseIp } from '../../../../core/ip.js';
@@ -16,7 +16,7 @@ import { addNetns, cable, sysctl } from '../netns-lab.js';
 const ETH_P_ARP_BE = 0x0608;
 const WAIT_MS = 500;
 
-test('addresses are announced to the other end of the cable', (t) => {
+test('announcing a link sends a gratuitous ARP for its address', (t) => {
   if (!requireNetns(t)) return;
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
   cable(left, 'e0', '10.8.0.1/24', right, 'e0', null);
@@ -29,7 +29,8 @@ test('addresses are announced to the other end of the cable', (t) => {
   t.after(() => netlink.close());
   const link = netlink.link('e0');
   const arrived = new PollSet([listener]);
-  // A cable just plugged in may lose the first frames: the kernel takes note of the carrier later.
+  // A new link may drop its first frames, because the kernel processes the carrier change
+  // asynchronously.
   for (let attempt = 0; attempt < 10; attempt++) {
     netlink.announce(link);
     if (arrived.wait(WAIT_MS) === 1) break;
@@ -44,7 +45,7 @@ test('addresses are announced to the other end of the cable', (t) => {
   assert.throws(() => netlink.announce({ ...link, index: 9999 }), { code: 'ENODEV' });
 });
 
-test('a group of interfaces is deleted together, others stay', async (t) => {
+test('deleting a link group removes only the interfaces in that group', async (t) => {
   if (!requireNetns(t)) return;
   const netns = addNetns(t, 'g');
   for (const name of ['v1', 'v2', 'v3']) {
@@ -66,7 +67,7 @@ for (const { family, own, gateway, far, any } of [
   { family: 4, own: '10.8.0.1/24', gateway: '10.8.0.9', far: '10.9.0.0/16', any: '0.0.0.0/0' },
   { family: 6, own: 'fd00:8::1/64', gateway: 'fd00:8::9', far: 'fd00:9::/48', any: '::/0' },
 ] as const) {
-  test(`addresses, routes and rules of IPv${family}`, (t) => {
+  test(`IPv${family} addresses, routes and policy rules can be added, listed and deleted`, (t) => {
     if (!requireNetns(t)) return;
     const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
     cable(left, 'e0', null, right, 'e0', null);
@@ -74,15 +75,15 @@ for (const { family, own, gateway, far, any } of [
     t.after(() => netlink.close());
     const device = netlink.link('e0').index;
     const cidr = parseCidr(own);
-    const ownOnCard = (): string[] =>
+    const addressesOnLink = (): string[] =>
       netlink
         .addresses(family)
         .filter((one) => one.isGlobal && one.device === device)
         .map(formatCidr);
     netlink.addAddress(device, cidr);
-    assert.deepEqual(ownOnCard(), [own]);
+    assert.deepEqual(addressesOnLink(), [own]);
     assert.throws(() => netlink.addAddress(device, cidr), { code: 'EEXIST' });
-    // A socket can have the address at once, without a search for others that have it.
+    // The address is usable immediately, because duplicate address detection is skipped.
     assert.doesNotMatch(left.ip('addr', 'show', 'dev', 'e0'), new RegExp(`${own} .*tentative`));
 
     const route = { destination: parseCidr(far), device, gateway: parseIp(gateway) };
@@ -115,6 +116,6 @@ for (const { family, own, gateway, far, any } of [
     assert.equal(netlink.rules(family).length, count);
 
     netlink.deleteAddress(device, cidr);
-    assert.deepEqual(ownOnCard(), []);
+    assert.deepEqual(addressesOnLink(), []);
   });
 }

@@ -1,4 +1,4 @@
-/** Addresses that the kernel has written, read once. */
+/** Tests the cache of source addresses for received datagrams. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, ipFromBytes } from '../../../../core/ip.js';
@@ -6,8 +6,8 @@ import { SocketAddress } from '../../../../core/socket-address.js';
 import { Memory, SOCKADDR_BYTES } from '../../../../sys/memory.js';
 import { Senders } from '../../../../sys/udp/senders.js';
 
-/** Number 0 to 65535. */
-const stranger = (number: number, isIpv6: boolean): Ip =>
+/** Returns a distinct IP address for each number from 0 to 65535. */
+const senderIp = (number: number, isIpv6: boolean): Ip =>
   ipFromBytes(
     Uint8Array.from({ length: isIpv6 ? 16 : 4 }, (_, i, last = isIpv6 ? 15 : 3) => {
       if (i === last) return number & 255;
@@ -15,20 +15,20 @@ const stranger = (number: number, isIpv6: boolean): Ip =>
     }),
   );
 
-test('a flood of strangers never makes a datagram seem to come from somebody else', () => {
+test('the sender cache returns the correct address even when flooded with new senders', () => {
   const [senders, memory] = [new Senders(), new Memory(SOCKADDR_BYTES)];
   const find = (ip: Ip, port: number): SocketAddress => {
     memory.setSocketAddress(0, SocketAddress.of({ ip, port }));
     return senders.find(memory, 0);
   };
-  const neighbour = find(stranger(1, false), 6783);
-  assert.equal(find(stranger(1, false), 6783), neighbour, 'read once');
+  const neighbour = find(senderIp(1, false), 6783);
+  assert.equal(find(senderIp(1, false), 6783), neighbour, 'read once');
   for (let number = 0; number < 65536; number += 7) {
     const isIpv6 = number % 2 === 0;
-    const ip = stranger(number, isIpv6);
+    const ip = senderIp(number, isIpv6);
     const found = find(ip, number);
     assert.equal(found.port, number);
     assert.ok(found.hasSameIp(SocketAddress.of({ ip, port: 0 })));
   }
-  assert.ok(find(stranger(1, false), 6783).equals(neighbour));
+  assert.ok(find(senderIp(1, false), 6783).equals(neighbour));
 });

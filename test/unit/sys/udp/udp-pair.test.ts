@@ -1,4 +1,4 @@
-/** The socket pairs of the data plane on loopback and over a cable with a small MTU. */
+/** Tests the data plane's UDP socket pairs on loopback and over a link with a small MTU. */
 import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
@@ -19,7 +19,7 @@ import { addNetns, cable, sysctl } from '../netns-lab.js';
 
 const FAMILIES = [4, 6] as const;
 const LOOPBACK = { 4: parseIp('127.0.0.1'), 6: parseIp('::1') };
-/** Two ends of a cable. */
+/** Addresses of the two ends of the veth pair. */
 const ENDS = {
   4: [parseIp('10.8.0.1'), parseIp('10.8.0.2')],
   6: [parseIp('fd08::1'), parseIp('fd08::2')],
@@ -40,10 +40,13 @@ interface Received {
   readonly from: SocketAddress;
 }
 
-/** Neighbour discovery over a new cable begins again after a second. */
+/**
+ * Receive timeout. It is long because neighbour discovery on a new link may need a retry after one
+ * second.
+ */
 const SILENCE_MS = 3_000;
 
-/** Receives until `count` datagrams came or nothing comes for SILENCE_MS. */
+/** Receives datagrams until `count` have arrived or none arrives for SILENCE_MS. */
 function receive(pair: UdpPair, count: number, slots = 8): Received[] {
   const batch = new ReceiveBatch(pair.plainFd, slots);
   const poll = new PollSet([pair.plainFd]);
@@ -56,7 +59,7 @@ function receive(pair: UdpPair, count: number, slots = 8): Received[] {
   return out;
 }
 
-/** Numbered datagrams of the given sizes, one behind the other. */
+/** Lays out datagrams of the given sizes back to back, each filled with its own number. */
 function filled(sizes: readonly number[]): { memory: Memory; offsets: number[] } {
   const memory = new Memory(sizes.reduce((sum, size) => sum + size, 0));
   const offsets: number[] = [];
@@ -71,7 +74,7 @@ function filled(sizes: readonly number[]): { memory: Memory; offsets: number[] }
 
 for (const family of FAMILIES) {
   for (const gro of [true, false]) {
-    test(`datagrams arrive whole and in order (IPv${family}, gro ${gro})`, (t) => {
+    test(`batched UDP datagrams arrive intact and in order (IPv${family}, GRO ${gro})`, (t) => {
       if (!requireIpv6(t, family)) return;
       const [a, b] = [open(family), open(family, 0, gro)];
       t.after(() => [a, b].map((pair) => pair.close()));
@@ -96,7 +99,7 @@ for (const family of FAMILIES) {
   }
 }
 
-test('an empty datagram is handed on like any other', async (t) => {
+test('an empty UDP datagram is delivered like any other', async (t) => {
   const pair = UdpPair.open({ port: 0 });
   const socket = createSocket('udp4');
   t.after(() => [pair, socket].map((each) => each.close()));
@@ -110,7 +113,7 @@ test('an empty datagram is handed on like any other', async (t) => {
 });
 
 for (const grouping of [true, false]) {
-  test(`a group queued as one arrives as its datagrams (grouping ${grouping})`, (t) => {
+  test(`a batch queued as one buffer arrives as separate datagrams (GSO ${grouping})`, (t) => {
     const [a, b] = [UdpPair.open({ port: 0 }), UdpPair.open({ port: 0 })];
     t.after(() => [a, b].map((pair) => pair.close()));
     const sizes = [50, ...Array<number>(63).fill(900), 300];
@@ -133,7 +136,7 @@ for (const grouping of [true, false]) {
 }
 
 for (const family of FAMILIES) {
-  test(`everything arrives at the first socket, whatever the sender (IPv${family})`, async (t) => {
+  test(`datagrams from all senders arrive on the first socket of the pair (IPv${family})`, async (t) => {
     if (!requireIpv6(t, family)) return;
     const pair = open(family);
     t.after(() => pair.close());
@@ -144,21 +147,21 @@ for (const family of FAMILIES) {
     assert.equal(receive(pair, 20).length, 20);
   });
 
-  test(`a port that somebody has is refused, and so is ours to others (IPv${family})`, async (t) => {
+  test(`opening a UDP socket pair fails if the port is already in use (IPv${family})`, async (t) => {
     if (!requireIpv6(t, family)) return;
-    const stranger = createSocket({ type: `udp${family}`, reuseAddr: true });
-    stranger.bind(0);
-    await once(stranger, 'listening');
-    t.after(() => stranger.close());
+    const otherSocket = createSocket({ type: `udp${family}`, reuseAddr: true });
+    otherSocket.bind(0);
+    await once(otherSocket, 'listening');
+    t.after(() => otherSocket.close());
     const inUse = { code: 'udp-port-in-use', message: /address already in use/ };
-    assert.throws(() => open(family, stranger.address().port), inUse);
+    assert.throws(() => open(family, otherSocket.address().port), inUse);
     const ours = open(family);
     t.after(() => ours.close());
     assert.throws(() => open(family, ours.port), inUse);
   });
 }
 
-test('each family has its own sockets on the same port', (t) => {
+test('IPv4 and IPv6 sockets can be bound to the same port independently', (t) => {
   if (!requireIpv6(t)) return;
   const ipv4 = open(4);
   const ipv6 = open(6, ipv4.port);
@@ -170,7 +173,7 @@ test('each family has its own sockets on the same port', (t) => {
   assert.equal(receive(ipv4, 1)[0]?.from.ip, LOOPBACK[4]);
 });
 
-test('datagrams of one connection can go singly while those of others are grouped', (t) => {
+test('UDP GSO can be disabled for one connection without affecting others', (t) => {
   const [a, b] = [UdpPair.open({ port: 0 }), UdpPair.open({ port: 0 })];
   t.after(() => [a, b].map((pair) => pair.close()));
   const memory = new Memory(4 * 100);
@@ -190,7 +193,7 @@ test('datagrams of one connection can go singly while those of others are groupe
 });
 
 for (const family of FAMILIES) {
-  test(`datagrams for several destinations in turn are one message for each (IPv${family})`, (t) => {
+  test(`interleaved datagrams are coalesced into one message per destination (IPv${family})`, (t) => {
     if (!requireIpv6(t, family)) return;
     const [a, b, c] = [open(family), open(family), open(family)];
     t.after(() => [a, b, c].map((pair) => pair.close()));
@@ -202,7 +205,7 @@ for (const family of FAMILIES) {
       const to = ways[index % 2] as Way;
       batch.add(memory.address + (offsets[index] as number), size, size, to, 1);
     }
-    // The short one ends a group.
+    // The short datagram ends its GSO batch, so a third message is needed.
     assert.equal(batch.count, 3);
     batch.flush(none);
     const numbers = (pair: UdpPair) =>
@@ -215,7 +218,7 @@ for (const family of FAMILIES) {
     );
   });
 
-  test(`each datagram of a message in pieces has a result of its own (IPv${family})`, (t) => {
+  test(`a failed GSO send reports an error for each of its datagrams (IPv${family})`, (t) => {
     if (!requireNetns(t) || !requireIpv6(t, family)) return;
     const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
     const [here, there] = ENDS[family];
@@ -235,7 +238,7 @@ for (const family of FAMILIES) {
     assert.deepEqual(failed, [0, 0, 1, 1]);
   });
 
-  test(`DF beyond the MTU fails by datagram, plain is fragmented (IPv${family})`, (t) => {
+  test(`datagrams larger than the MTU fail with DF set and are fragmented without it (IPv${family})`, (t) => {
     if (!requireNetns(t) || !requireIpv6(t, family)) return;
     const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
     const [here, there] = ENDS[family];
@@ -251,7 +254,8 @@ for (const family of FAMILIES) {
       withNetns(left.path, () => pathMtu(toB)),
       1300,
     );
-    // Two too big, between them a fitting one, and a group that is too big as a whole.
+    // Send two oversized datagrams with one that fits between them, then a batch with oversized
+    // segments.
     const fits = 1300 - (family === 4 ? 28 : 48);
     const sizes = [1400, fits, fits + 1, 1500, 1500, 700];
     const { memory, offsets } = filled(sizes);
@@ -286,7 +290,7 @@ for (const family of FAMILIES) {
     assert.ok(got.every(({ from }) => from.ip === source && from.port === 6783));
   });
 
-  test(`no route is a failure of each datagram and does not stop the others (IPv${family})`, (t) => {
+  test(`an unroutable datagram fails without affecting the rest of the batch (IPv${family})`, (t) => {
     if (!requireNetns(t) || !requireIpv6(t, family)) return;
     const netns = addNetns(t, 'x');
     const a = withNetns(netns.path, () => open(family, 6783));
@@ -306,7 +310,7 @@ for (const family of FAMILIES) {
   });
 }
 
-test('other hosts are called from an address that stays', (t) => {
+test('source address selection prefers a stable address over a temporary IPv6 address', (t) => {
   if (!requireNetns(t) || !requireIpv6(t)) return;
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
   cable(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24');
@@ -314,7 +318,7 @@ test('other hosts are called from an address that stays', (t) => {
     withNetns(left.path, () => sourceAddress(parseIp('10.8.0.2'))),
     '10.8.0.1',
   );
-  // The kernel makes temporary addresses besides those that a router's prefix gives (RFC 8981).
+  // Make the kernel create a temporary address, as it does for an autoconfigured prefix (RFC 8981).
   const add = [
     'addr',
     'add',
@@ -337,7 +341,7 @@ test('other hosts are called from an address that stays', (t) => {
   );
 });
 
-test('a destination that takes no groups is served singly for a minute, others are not', (t) => {
+test('GSO is disabled for one minute only for a destination where it keeps failing', (t) => {
   const SO_NO_CHECK = 11;
   const [a, b] = [UdpPair.open({ port: 0 }), UdpPair.open({ port: 0 })];
   t.after(() => [a, b].map((pair) => pair.close()));
@@ -348,7 +352,7 @@ test('a destination that takes no groups is served singly for a minute, others a
     Way,
     Way,
   ];
-  /** @returns messages that two datagrams took. */
+  /** Sends two datagrams and returns the number of messages that were needed. */
   const send = (to: Way): number => {
     const before = batch.counters.messages;
     batch.add(memory.address, 500, 500, to, 1);
@@ -358,7 +362,7 @@ test('a destination that takes no groups is served singly for a minute, others a
     return batch.counters.messages - before;
   };
   assert.equal(send(one), 1);
-  // The kernel cuts no datagrams for a socket that wants them without checksums.
+  // The kernel rejects GSO on a socket that has UDP checksums disabled.
   setIntOption(a.dfFd, SOL_SOCKET, SO_NO_CHECK, 1);
   for (let i = 0; i < 6; i++) assert.equal(send(one), 2);
   assert.equal(batch.counters.groupRefusals, 4, 'after the fourth none is tried');
@@ -370,7 +374,7 @@ test('a destination that takes no groups is served singly for a minute, others a
   assert.equal(batch.counters.failures, 0);
 });
 
-test('destinations that take no groups are remembered within a bound', () => {
+test('the list of destinations where GSO failed is bounded and its entries expire', () => {
   const refused = new RefusedGroups();
   const host = (number: number): Ip => parseIp(`10.0.${number >> 8}.${number & 255}`);
   assert.equal(refused.any, false);

@@ -1,5 +1,6 @@
 /**
- * Asking the network who uses an address: what is sent, what counts, and a bridge that goes away.
+ * Tests the ARP probes that check whether an address is in use, including when the bridge
+ * disappears.
  */
 
 import assert from 'node:assert/strict';
@@ -56,7 +57,7 @@ function rig() {
   return { state, clock, probes, warnings, late };
 }
 
-test('silence means free, and the next candidates are asked at the same time', async () => {
+test('an unanswered ARP probe means the address is free, and the next candidates are probed in parallel', async () => {
   const { state, clock, probes } = rig();
   const third = nextIp(FIRST, 2);
   state.used.add(third);
@@ -67,13 +68,13 @@ test('silence means free, and the next candidates are asked at the same time', a
   assert.equal(await probes.whoUses(second, nextOf(second)), null);
   assert.equal(await probes.whoUses(third, nextOf(third)), MAC);
   assert.ok(clock.ms === beganMs, 'without another wait');
-  // Later it counts no more.
+  // Probe results expire.
   state.used.clear();
   clock.ms += 60_000;
   assert.equal(await probes.whoUses(third), null);
 });
 
-test('many at once ask for more at once', async () => {
+test('a burst of allocations probes each address only once, with limited lookahead', async () => {
   const { state, probes } = rig();
   for (let count = 0; count < 200; count++) {
     const address = nextIp(FIRST, count);
@@ -83,21 +84,21 @@ test('many at once ask for more at once', async () => {
   assert.ok(state.asked.length < 400);
 });
 
-test('a late answer is told, one that is waited for is not', async () => {
+test('only a late ARP reply for a probed address triggers the late-reply callback', async () => {
   const { state, probes, late } = rig();
-  const told: ArpAnswer[] = [];
-  probes.onLateAnswer = (answer) => told.push(answer);
+  const lateReplies: ArpAnswer[] = [];
+  probes.onLateAnswer = (answer) => lateReplies.push(answer);
   state.used.add(FIRST);
   assert.equal(await probes.whoUses(FIRST), MAC);
   const second = nextIp(FIRST, 1);
   assert.equal(await probes.whoUses(second), null);
-  assert.deepEqual(told, []);
+  assert.deepEqual(lateReplies, []);
   late({ address: second, mac: MAC });
   late({ address: nextIp(FIRST, 9), mac: MAC });
-  assert.deepEqual(told, [{ address: second, mac: MAC }], 'only what was asked');
+  assert.deepEqual(lateReplies, [{ address: second, mac: MAC }], 'only what was asked');
 });
 
-test('a bridge that is gone keeps nobody from getting an address', async () => {
+test('a missing bridge raises one warning and does not block address allocation', async () => {
   const { state, probes, warnings } = rig();
   state.isBroken = true;
   assert.equal(await probes.whoUses(FIRST), null);
@@ -108,7 +109,7 @@ test('a bridge that is gone keeps nobody from getting an address', async () => {
   assert.equal(await probes.whoUses(FIRST), MAC);
 });
 
-test('nobody can ask for the address that a machine has outside of the overlay', async () => {
+test('a workload cannot request an underlay address of the host', async () => {
   const { state, probes } = rig();
   await assert.rejects(
     probes.expectUnused(parseCidr('192.0.2.7/24')),

@@ -1,4 +1,4 @@
-/** Which addresses found on a host belong to its workloads when the router starts. */
+/** Tests which of the addresses found on the host at startup are claimed for its workloads. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -16,7 +16,7 @@ import {
 
 type Workload = readonly [ident: string, portName: string, cidrs: readonly string[]];
 
-/** @param pods what the ports of pods let through. */
+/** Creates a fake host. `pods` lists the addresses that port security allows on each pod's port. */
 function host(
   workloads: readonly Workload[],
   pods: Readonly<Record<string, readonly string[]>> = {},
@@ -62,17 +62,17 @@ async function claimed(
   return claims.slice(1).map(({ ident, cidr }) => `${ident} ${formatCidr(toCidr(cidr))}`);
 }
 
-test('a pod that gives itself addresses gets none of them at the next start', async () => {
+test('addresses that a pod assigned to itself are not claimed at startup', async () => {
   const taken = Array.from({ length: 5000 }, (_, i) => `10.33.${i >> 8}.${i & 255}/12`);
   const greedy = ['cni-1', 'vethwepl1', ['10.32.0.7/12', '10.32.0.8/12', ...taken]] as const;
   const pods = { vethwepl1: ['10.32.0.7'] };
   const filed = filedAs({ '10.32.0.7': 'cni:weave:1:eth0' });
   assert.deepEqual(await claimed(host([greedy], pods), filed), ['cni:weave:1:eth0 10.32.0.7/12']);
-  // Also if nothing is stored any more.
+  // The same applies if the stored allocations were lost.
   assert.deepEqual(await claimed(host([greedy], pods), new Map()), ['cni-1 10.32.0.7/12']);
 });
 
-test('an address of an engine is not freed with its container, also if all else is lost', async () => {
+test('an address leased to a container engine is not tied to its container, even if IPAM state is lost', async () => {
   const found = host([['c1', 'vethwepg1', ['10.32.0.7/12']]]);
   const { claims } = await findPreClaims(found, filedHolders(null, ['10.32.0.7/12']), twins);
   const leased = {
@@ -90,7 +90,7 @@ test('an address of an engine is not freed with its container, also if all else 
   );
 });
 
-test('other workloads keep what they have, but not the whole range', async () => {
+test('the number of self-assigned addresses claimed for a non-pod workload is limited', async () => {
   const many = Array.from({ length: 5000 }, (_, i) => `10.33.${i >> 8}.${i & 255}/12`);
   const filed = filedAs({ '10.32.0.9': 'c1' });
   const found = await claimed(host([['c1', 'vethwepl1', [...many, '10.32.0.9/12']]]), filed);
@@ -98,7 +98,7 @@ test('other workloads keep what they have, but not the whole range', async () =>
   assert.equal(found.at(-1), 'c1 10.32.0.9/12');
 });
 
-test('an address that a workload has taken from another stays with its holder', async () => {
+test('an address that a workload copied from another workload stays with its owner', async () => {
   const workloads: Workload[] = [
     ['c1', 'vethwepl1', ['10.32.0.7/12']],
     ['c2', 'vethwepl2', ['10.32.0.8/12', '10.32.0.7/12']],
@@ -106,7 +106,7 @@ test('an address that a workload has taken from another stays with its holder', 
   const filed = filedAs({ '10.32.0.7': 'c1', '10.32.0.8': 'c2' });
   const { claims, ports } = await findPreClaims(host(workloads), filed, twins);
   assert.equal(claims.length, 3);
-  // Else c1 would count as ended together with c2.
+  // Each workload keeps its own port. Otherwise c1 would be treated as gone when c2 exits.
   assert.deepEqual(
     [...ports],
     [
@@ -120,7 +120,7 @@ test('an address that a workload has taken from another stays with its holder', 
   );
 });
 
-test('an IPv6 address counts as the IPv4 address that it contains, once', async () => {
+test('a derived IPv6 address is claimed once, as its IPv4 address', async () => {
   const both = ['10.32.0.7/12', 'fd00:1:2::a20:7/108'];
   const workloads: Workload[] = [
     ['c1', 'vethwepl1', [...both, '2001:db8::a20:9/64']],

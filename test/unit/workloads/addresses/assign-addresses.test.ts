@@ -1,4 +1,4 @@
-/** Attaches and detaches of one workload at the same time. */
+/** Tests concurrent attach and detach requests for the same workload. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -10,7 +10,7 @@ import {
 } from '../../../../workloads/addresses/assign-addresses.js';
 import { testEnv } from '../../../support/env.js';
 
-test('a workload that gets an address while it loses another one keeps its interface', async () => {
+test('a workload keeps its interface when one address is attached while another is detached', async () => {
   let present = ['10.2.1.1/24'];
   let finish = (): void => {};
   const addressing = new Addressing({
@@ -40,7 +40,7 @@ test('a workload that gets an address while it loses another one keeps its inter
   const attaching = addressing.attach('blue', ['10.2.1.2/24'], { multicastRoute: false });
   await new Promise(setImmediate);
   const detaching = addressing.detach('blue', ['10.2.1.1/24']);
-  // By now the detach waits for its turn.
+  // Let the detach queue up behind the attach.
   await new Promise(setImmediate);
   finish();
   await attaching;

@@ -1,4 +1,4 @@
-/** When a host that gives its workloads other addresses may exchange data. */
+/** Tests that traffic is held while a host renumbers its workloads. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -13,7 +13,7 @@ import type { Renumbering } from '../../../../workloads/addresses/renumber.js';
 import { testEnv } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
 
-test('no data flows until the last workload has its new address, also after another meeting', async () => {
+test('traffic is held until renumbering finishes, even if a later conflict check finds nothing', async () => {
   const subnet = parseCidr('10.32.0.0/12');
   const mesh = {
     dataHold: () => null,

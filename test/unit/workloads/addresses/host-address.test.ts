@@ -1,4 +1,4 @@
-/** When a host takes an address by itself, and when it gives one up. */
+/** Tests when a host automatically assigns itself an overlay address. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ipv4.js';
@@ -10,21 +10,21 @@ const ipam = (range: string, subnet = range) => ({
 });
 const ALONE: MeshFacts = { targets: 0, hosts: 1, hasOriginals: false };
 
-test('a new host takes one unless others would miss it', () => {
+test('a new host gets an overlay address unless legacy peers are present or the range is too small', () => {
   const kind = (facts: Partial<MeshFacts>, range = '10.32.0.0/12', subnet = range): string =>
     nextStep(null, ipam(range, subnet), { ...ALONE, ...facts }).kind;
   assert.equal(kind({}), 'take');
-  // One of the others may own the whole range.
+  // Wait for a connection, because another peer may own the whole range.
   assert.equal(kind({ targets: 1 }), 'wait');
   assert.equal(kind({ targets: 1, hosts: 2 }), 'take');
   assert.equal(kind({ hosts: 2, hasOriginals: true }), 'rest');
-  // Workloads keep 15 of 16 addresses.
+  // Hosts may use at most one in 16 addresses.
   assert.equal(kind({ hosts: 16 }, '10.32.0.0/24'), 'take');
   assert.equal(kind({ hosts: 17 }, '10.32.0.0/24'), 'rest');
   assert.equal(kind({ hosts: 17 }, '10.32.0.0/12', '10.32.0.0/24'), 'rest');
 });
 
-test('what was decided once stays', () => {
+test('no overlay address is assigned automatically if the host has stored expose settings', () => {
   const exposure = { cidr: '10.32.0.1/12', masquerade: false, automatic: true };
   // `weave hide` leaves an empty list.
   for (const stored of [[], [exposure]]) {

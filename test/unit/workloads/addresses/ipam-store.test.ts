@@ -1,4 +1,4 @@
-/** Snapshot and journal of the allocator, also after crashes and with damaged files. */
+/** Tests the IPAM snapshot and journal files, including recovery from crashes and corruption. */
 import assert from 'node:assert/strict';
 import {
   copyFileSync,
@@ -22,7 +22,10 @@ import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
 
 type Holding = IpamSnapshot['owned'][number];
 
-/** A host whose holders come and go; holdings that stay are the same objects, as in the machine. */
+/**
+ * Simulates allocations and releases on one host. Unchanged allocations keep their object identity,
+ * as in the real allocator.
+ */
 class Rig {
   readonly folder: string;
   readonly lines: string[] = [];
@@ -77,7 +80,7 @@ class Rig {
     await this.store.save(this.change(ident));
   }
 
-  /** As the allocator tells it. @param idents holders that changed */
+  /** Builds the change that the allocator would report for the given owners. */
   change(...idents: string[]): IpamChange {
     const { owned: _, ...head } = this.state();
     const holders = new Map(idents.map((ident) => [ident, this.holdings.get(ident) ?? null]));
@@ -85,8 +88,8 @@ class Rig {
   }
 }
 
-/** Text of a state, whatever the order of its holders. */
-function text(state: IpamSnapshot | null): string {
+/** Serialises a snapshot for comparison, ignoring the order of owners. */
+function serialise(state: IpamSnapshot | null): string {
   if (state === null) return 'none';
   const owned = [...state.owned].sort((a, b) => (a.ident < b.ident ? -1 : 1));
   return JSON.stringify({ ...state, owned }, Object.keys(flat(state)).sort());
@@ -102,7 +105,7 @@ function flat(state: IpamSnapshot): Record<string, true> {
   return keys;
 }
 
-test('changes are written to the journal; a start reads snapshot and journal', async (t) => {
+test('IPAM changes are appended to the journal and replayed on top of the snapshot at startup', async (t) => {
   const rig = new Rig(t);
   await rig.hold('a', 0x0a000001);
   const first = readFileSync(rig.snapshotFile, 'utf8');
@@ -112,33 +115,33 @@ test('changes are written to the journal; a start reads snapshot and journal', a
   rig.version = 9;
   await rig.store.save(rig.change());
   assert.equal(readFileSync(rig.snapshotFile, 'utf8'), first);
-  assert.equal(text(rig.open().load()), text(rig.state()));
+  assert.equal(serialise(rig.open().load()), serialise(rig.state()));
   assert.deepEqual(rig.lines, []);
 });
 
-test('a journal truncated anywhere gives a state that was stored', async (t) => {
+test('an IPAM journal truncated at any byte loads as the last fully written state', async (t) => {
   const rig = new Rig(t);
   const states: string[] = [];
   const ends: number[] = [];
   for (let n = 0; n < 8; n++) {
     await (n % 3 === 2 ? rig.release(`c${n - 1}`) : rig.hold(`c${n}`, 0x0a000001 + n));
-    states.push(text(rig.state()));
+    states.push(serialise(rig.state()));
     ends.push(readFileSync(rig.journal).length);
   }
   const whole = readFileSync(rig.journal);
   for (let length = 0; length <= whole.length; length++) {
     writeFileSync(rig.journal, whole.subarray(0, length));
     const last = ends.filter((end) => end <= length).length - 1;
-    assert.equal(text(rig.open().load()), states[Math.max(0, last)], `cut at ${length}`);
+    assert.equal(serialise(rig.open().load()), states[Math.max(0, last)], `cut at ${length}`);
   }
 });
 
-test('a journal changed anywhere gives a state that was stored, and is kept', async (t) => {
+test('a corrupted IPAM journal loads as an earlier valid state, and a copy is kept', async (t) => {
   const rig = new Rig(t);
   const states: string[] = [];
   for (let n = 0; n < 6; n++) {
     await rig.hold(`c${n}`, 0x0a000001 + n);
-    states.push(text(rig.state()));
+    states.push(serialise(rig.state()));
   }
   const whole = readFileSync(rig.journal);
   const middle = whole.indexOf('\n') + 30;
@@ -147,7 +150,7 @@ test('a journal changed anywhere gives a state that was stored, and is kept', as
       const file = Buffer.from(whole);
       file[at] = (file[at] as number) ^ change;
       writeFileSync(rig.journal, file);
-      assert.ok(states.includes(text(rig.open().load())), `changed at ${at}`);
+      assert.ok(states.includes(serialise(rig.open().load())), `changed at ${at}`);
     }),
     { numRuns: 300 },
   );
@@ -158,31 +161,31 @@ test('a journal changed anywhere gives a state that was stored, and is kept', as
   const damaged = Buffer.from(whole);
   damaged[middle] = (damaged[middle] as number) ^ 1;
   writeFileSync(rig.journal, damaged);
-  assert.equal(text(rig.open().load()), states[0]);
+  assert.equal(serialise(rig.open().load()), states[0]);
   assert.deepEqual(rig.lines, [
     'IPAM journal is corrupt; using only the entries before the corruption',
   ]);
   assert.deepEqual(readFileSync(`${rig.journal}.damaged-1`), damaged);
 });
 
-test('a journal of an older snapshot is ignored: a crash between the two writes loses nothing', async (t) => {
+test('an IPAM journal that belongs to an older snapshot is ignored', async (t) => {
   const rig = new Rig(t);
   await rig.hold('a', 0x0a000001);
   await rig.hold('b', 0x0a000002);
   const old = `${rig.folder}/old`;
   copyFileSync(rig.journal, old);
   const next = rig.open();
-  assert.equal(text(next.load()), text(rig.state()));
+  assert.equal(serialise(next.load()), serialise(rig.state()));
   rig.holdings.delete('b');
-  // The first change after a start is a snapshot, and void makes what was before it.
+  // The first save after startup writes a snapshot, which invalidates the old journal.
   await next.save(rig.change());
   copyFileSync(old, rig.journal);
-  assert.equal(text(rig.open().load()), text(rig.state()));
+  assert.equal(serialise(rig.open().load()), serialise(rig.state()));
   assert.deepEqual(rig.lines, []);
   await next.close();
 });
 
-test('a large journal is replaced by a snapshot', async (t) => {
+test('a large IPAM journal is compacted into a snapshot', async (t) => {
   const rig = new Rig(t);
   await rig.hold('a', 0x0a000001);
   const first = readFileSync(rig.snapshotFile, 'utf8');
@@ -193,10 +196,10 @@ test('a large journal is replaced by a snapshot', async (t) => {
   }
   assert.notEqual(readFileSync(rig.snapshotFile, 'utf8'), first);
   assert.ok(largest < 300_000, `${largest} bytes`);
-  assert.equal(text(rig.open().load()), text(rig.state()));
+  assert.equal(serialise(rig.open().load()), serialise(rig.state()));
 });
 
-test('after a failed write, the next one is a snapshot', async (t) => {
+test('after a failed journal write, the next save writes a full snapshot', async (t) => {
   const rig = new Rig(t);
   await rig.hold('a', 0x0a000001);
   const first = readFileSync(rig.snapshotFile, 'utf8');
@@ -207,34 +210,34 @@ test('after a failed write, the next one is a snapshot', async (t) => {
   await assert.rejects(rig.hold('b', 0x0a000002), { code: 'state-unwritable', message: /ENOSPC/ });
   await rig.store.save(rig.change());
   assert.notEqual(readFileSync(rig.snapshotFile, 'utf8'), first);
-  assert.equal(text(rig.open().load()), text(rig.state()));
+  assert.equal(serialise(rig.open().load()), serialise(rig.state()));
 });
 
-test('without a journal, each change is written as a snapshot', async (t) => {
+test('every change is saved as a snapshot if the IPAM journal cannot be opened', async (t) => {
   const rig = new Rig(t);
   mkdirSync(rig.journal);
   await rig.hold('a', 0x0a000001);
   await rig.hold('b', 0x0a000002);
   assert.match(rig.lines[0] ?? '', /^failed to write the IPAM journal/);
   rmdirSync(rig.journal);
-  assert.equal(text(rig.open().load()), text(rig.state()));
+  assert.equal(serialise(rig.open().load()), serialise(rig.state()));
 });
 
-test('setting aside leaves one file, removing leaves none', async (t) => {
+test('moving IPAM state aside folds the journal into a single backup file', async (t) => {
   const rig = new Rig(t);
   await rig.hold('a', 0x0a000001);
   await rig.hold('b', 0x0a000002);
-  const expected = text(rig.state());
+  const expected = serialise(rig.state());
   const other = rig.open();
   other.load();
   other.setAside('other-range');
   assert.ok(!existsSync(rig.journal));
   assert.equal(rig.open().load(), null);
   copyFileSync(`${rig.snapshotFile}.other-range-1`, rig.snapshotFile);
-  assert.equal(text(rig.open().load()), expected);
+  assert.equal(serialise(rig.open().load()), expected);
 });
 
-test('a damaged snapshot is replaced by the one before and all changes since', async (t) => {
+test('a corrupt IPAM snapshot is recovered from the previous snapshot and the journals', async (t) => {
   const rig = new Rig(t);
   await rig.hold('a', 0x0a000001);
   await rig.hold('b', 0x0a000002);
@@ -252,10 +255,10 @@ test('a damaged snapshot is replaced by the one before and all changes since', a
   writeFileSync(rig.snapshotFile, 'no JSON');
   rig.lines.length = 0;
   const third = rig.open();
-  assert.equal(text(third.load()), text(rig.state()));
+  assert.equal(serialise(third.load()), serialise(rig.state()));
   assert.match(rig.lines.join(), /damaged.*,recovered IPAM state from the previous snapshot/);
-  // What is written next is whole again.
+  // The next save writes a valid snapshot again.
   await third.save(rig.change());
   await third.close();
-  assert.equal(text(rig.open().load()), text(rig.state()));
+  assert.equal(serialise(rig.open().load()), serialise(rig.state()));
 });

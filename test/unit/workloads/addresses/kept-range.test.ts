@@ -1,4 +1,7 @@
-/** Settings with another range wait while workloads have addresses of the present one. */
+/**
+ * Tests that a changed allocation range is ignored while workloads still have addresses in the
+ * current one.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, parseCidr } from '../../../../core/ip.js';
@@ -6,7 +9,7 @@ import { defaultIpv6Range } from '../../../../core/ipv6-twins.js';
 import { withKeptRange } from '../../../../workloads/addresses/kept-range.js';
 import type { IpamConfig } from '../../../../workloads/addresses/options.js';
 
-test('the range that is in use stays in force, with its IPv6 addresses', () => {
+test('the current IPv4 and IPv6 ranges are kept while in use, even if ipalloc-range changes', () => {
   const universe = parseCidr('10.50.0.0/16');
   const given = { universe, defaultSubnet: universe, ipv6Range: defaultIpv6Range(universe) };
   const kept = { universe: '10.36.0.0/16', defaultSubnet: '10.36.0.0/16', isUsed: true };

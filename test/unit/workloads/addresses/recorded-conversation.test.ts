@@ -1,4 +1,4 @@
-/** Replays recorded requests about addresses to the original, with a real allocator. */
+/** Replays IPAM API requests recorded from Weave Net 2 against a real allocator. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
@@ -23,8 +23,8 @@ interface Call {
   readonly body: string;
 }
 
-/** Alone in the mesh, like the router that was recorded. */
-function lonelyRunner(): IpamRunner {
+/** Starts an allocator that has no peers, like the router in the recording. */
+function startSinglePeerRunner(): IpamRunner {
   const self = { name: parsePeerName('82:00:00:00:00:01'), nickname: 'host1' };
   const range = parseCidr('10.32.0.0/12');
   const machine = new Allocator(
@@ -62,9 +62,9 @@ function lonelyRunner(): IpamRunner {
   return runner;
 }
 
-test('responses to recorded requests about addresses are those of the original', async (t) => {
+test('IPAM API responses match those recorded from Weave Net 2', async (t) => {
   const control = new FakeRouter();
-  const runner = lonelyRunner();
+  const runner = startSinglePeerRunner();
   t.after(() => runner.stop());
   const expectRunning = async (ident: string): Promise<void> => {
     throw new RequestError('ipam-cancelled', `${ident} is not running`);
@@ -74,10 +74,11 @@ test('responses to recorded requests about addresses are those of the original',
   const routes = routesOn('control', Object.assign(control, { ipam }).routes());
   const app = answerApi(routes, {}, { counters: new ApiCounters(), log: silentLogger });
   const { calls } = loadVectors<{ calls: Call[] }>('http-api-calls.json');
-  const ours = calls.filter(({ path }) => /^\/(ip|ipinfo|ring|peer)(\/|$)/.test(path));
-  assert.ok(ours.length >= 29);
-  for (const { method, path, status, body } of ours) {
-    // Of two equal calls the recording has the second: the first one freed what was there.
+  const ipamCalls = calls.filter(({ path }) => /^\/(ip|ipinfo|ring|peer)(\/|$)/.test(path));
+  assert.ok(ipamCalls.length >= 29);
+  for (const { method, path, status, body } of ipamCalls) {
+    // The recording has only the second of two identical DELETE requests, so send the first one
+    // here.
     if (method === 'DELETE' && /not found for|no addresses for/.test(body)) {
       assert.equal((await inject(app, { method, url: path })).status, 204, path);
     }

@@ -1,4 +1,4 @@
-/** What becomes of each kind of workload whose address belongs to another host. */
+/** Tests renumbering each kind of workload when its address turns out to belong to another host. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -25,7 +25,7 @@ interface Case {
   readonly isTaken?: boolean;
   readonly byEngine?: string;
   readonly fails?: boolean;
-  /** Workloads like this one; 1 unless given. */
+  /** Number of identical workloads. Defaults to 1. */
   readonly count?: number;
 }
 
@@ -90,7 +90,7 @@ async function replace(given: Case) {
   return { done, said: renumbering.recent.map(formatRenumbered) };
 }
 
-test('an attached workload: first the new address and its names, then the old one goes', async () => {
+test('renumbering attaches the new address and moves DNS names before detaching the old address', async () => {
   const { done, said } = await replace({ ident: 'blue', attachment: {} });
   assert.deepEqual(done, [
     'free blue 10.32.0.5',
@@ -101,7 +101,7 @@ test('an attached workload: first the new address and its names, then the old on
   assert.deepEqual(said, ['blue: 10.32.0.5 -> 10.40.0.3']);
 });
 
-test('containers: attached as before, or by their engine', async () => {
+test('a container is renumbered with its original attach options, or through its container engine', async () => {
   const attached = await replace({ ident: CONTAINER, attachment: {} });
   assert.equal(attached.done[1], 'attach blue net:10.32.0.0/12 nameless');
   assert.deepEqual(attached.said, ['web: 10.32.0.5 -> 10.40.0.3']);
@@ -110,7 +110,7 @@ test('containers: attached as before, or by their engine', async () => {
   assert.deepEqual(onNetwork, { done: [], said: ['web: 10.32.0.5 -> 10.40.0.9'] });
 });
 
-test('the host itself keeps its settings', async () => {
+test('renumbering an exposed host address keeps its masquerade setting', async () => {
   const { done, said } = await replace({ ident: EXPOSE_IDENT, isExposed: true });
   assert.deepEqual(done, [
     'free weave 10.32.0.5',
@@ -121,7 +121,7 @@ test('the host itself keeps its settings', async () => {
   assert.deepEqual(said, ['this host: 10.32.0.5 -> 10.40.0.3']);
 });
 
-test('a pod is cut off only if somebody else has its address for certain', async () => {
+test('a pod is disconnected only if its address is confirmed to be in use elsewhere', async () => {
   const pod = { ident: 'cni:weave:0123456789abcdef:eth0', attachment: {} };
   assert.deepEqual((await replace({ ...pod, isTaken: false })).done, []);
   const { done, said } = await replace(pod);
@@ -129,14 +129,14 @@ test('a pod is cut off only if somebody else has its address for certain', async
   assert.match(said.join(), /^pod 0123456789ab: 10\.32\.0\.5 -> none/);
 });
 
-test('without another address the old one goes all the same, and that is said', async () => {
+test('a conflicting address is detached and reported even if no replacement is available', async () => {
   const { done, said } = await replace({ ident: 'blue', attachment: {}, fails: true });
   assert.equal(done.at(-1), 'detach blue 10.32.0.5/12');
   assert.match(said.join(), /^blue: 10\.32\.0\.5 -> none/);
   assert.deepEqual(await replace({ ident: 'elsewhere' }), { done: [], said: [] });
 });
 
-test('where no address is free, the host is not cut off for half a minute per workload', async (t) => {
+test('when no address is free, only the first renumbered workload waits the full 30 seconds', async (t) => {
   const limits: number[] = [];
   t.mock.method(AbortSignal, 'timeout', (limitMs: number) => {
     limits.push(limitMs);
@@ -146,7 +146,7 @@ test('where no address is free, the host is not cut off for half a minute per wo
   assert.deepEqual(limits, [30_000, 1_000, 1_000]);
 });
 
-test('a workload with IPv6 alone gets IPv6 alone again', async () => {
+test('an IPv6-only workload stays IPv6-only after renumbering', async () => {
   const attachment = { cidrs: ['10.2.1.7/24', 'fd00::a02:107/120', 'fd00::a20:5/108'] };
   const { done } = await replace({ ident: 'blue', attachment });
   assert.deepEqual(done, [

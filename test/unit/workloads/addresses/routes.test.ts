@@ -1,4 +1,4 @@
-/** Routes of the allocator: responses of the original, invalid requests, cancellation. */
+/** Tests the IPAM HTTP API: Weave Net 2 compatibility, invalid requests and cancellation. */
 import assert from 'node:assert/strict';
 import { request } from 'node:http';
 import { tmpdir } from 'node:os';
@@ -31,7 +31,7 @@ function api() {
   return { control, ipam, counters, ask };
 }
 
-test('allocate, look up, list and free', async () => {
+test('the IPAM API allocates, claims, looks up, lists and frees addresses', async () => {
   const { ipam, ask } = api();
   assert.deepEqual(await ask('GET', '/ip'), [200, '{"owned":null}\n']);
   assert.deepEqual(await ask('GET', '/ip/c1'), [200, '']);
@@ -60,7 +60,7 @@ test('allocate, look up, list and free', async () => {
   assert.deepEqual(await ask('GET', '/ring'), [200, '']);
 });
 
-test('error messages that other programs search for', async () => {
+test('the IPAM API returns the exact error messages that existing clients match on', async () => {
   const { ipam, ask } = api();
   assert.deepEqual(await ask('DELETE', '/ip/c9'), [400, 'Delete: no addresses for c9\n']);
   assert.deepEqual(await ask('DELETE', '/ip/c9/10.32.0.7'), [
@@ -80,7 +80,7 @@ test('error messages that other programs search for', async () => {
   }
 });
 
-test('transferring and taking over ranges', async () => {
+test('DELETE /peer takes over the ranges of another peer or gives up the local ones', async () => {
   const { control, ipam, ask } = api();
   assert.deepEqual(await ask('DELETE', '/peer/host9'), [200, '262144 IPs taken over from host9\n']);
   assert.deepEqual(await ask('DELETE', '/peer/nobody?force=true'), [
@@ -111,7 +111,7 @@ test('transferring and taking over ranges', async () => {
   }
 });
 
-test('invalid requests get a 4xx with a reason and change nothing', async () => {
+test('invalid IPAM API requests get a 4xx response and change nothing', async () => {
   const { ipam, counters, ask } = api();
   const cases: readonly (readonly [string, string, number, RegExp])[] = [
     ['POST', '/ip/c1/10.32.0.1/24', 400, /^invalid subnet - bits after network prefix are not/],
@@ -144,7 +144,7 @@ test('invalid requests get a 4xx with a reason and change nothing', async () => 
   assert.equal(rejected, cases.length);
 });
 
-test('a disconnected client cancels its request; waiting requests leave connections free', async (t) => {
+test('pending IPAM requests are limited, and a client that disconnects frees its slot', async (t) => {
   const control = new FakeRouter();
   const ipam = new FakeIpam();
   control.ipam = ipam;

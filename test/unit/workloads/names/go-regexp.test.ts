@@ -1,4 +1,6 @@
-/** Expected results are those of Go 1.26's `ReplaceAllString`. */
+/**
+ * Tests Go-style regexp replacement. The expected results come from `ReplaceAllString` in Go 1.26.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseGoRegexp, replaceAllGo } from '../../../../workloads/names/go-regexp.js';
@@ -6,7 +8,7 @@ import { parseGoRegexp, replaceAllGo } from '../../../../workloads/names/go-rege
 const replace = (text: string, expression: string, template: string): string =>
   replaceAllGo(text, parseGoRegexp(expression), template);
 
-test('replacements as Go makes them', () => {
+test('regexp replacement matches ReplaceAllString in Go', () => {
   const named = '^[^-]+-(?P<appname>[^-]*)-[^-]+$';
   assert.equal(replace('qiuds71-seeone-1io9q', named, '$appname'), 'seeone');
   assert.equal(replace('doesnotmatch', named, '$appname'), 'doesnotmatch');

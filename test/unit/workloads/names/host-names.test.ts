@@ -1,4 +1,4 @@
-/** Names of hosts: from the nickname, and never one for two of them. */
+/** Tests that each host gets a unique DNS name derived from its nickname. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HOST_IDENT } from '../../../../api/workloads.js';
@@ -10,7 +10,7 @@ import { HostNames, hostLabel } from '../../../../workloads/names/host-names.js'
 
 const DOMAIN = 'weave.local.';
 
-/** Hosts whose tables are equal after `tell`. */
+/** A set of simulated hosts. Calling `sync` merges their DNS tables. */
 class Mesh {
   readonly #tables: Names[] = [];
 
@@ -37,20 +37,20 @@ class Mesh {
     });
   }
 
-  tell(): void {
+  sync(): void {
     for (const from of this.#tables) {
       for (const to of this.#tables) to.table.merge([...from.table.all()]);
     }
   }
 }
 
-test('a nickname becomes a label', () => {
+test('a nickname is converted to a valid DNS label', () => {
   const labels = ['p1', 'Web_1.fra.example.com', 'ip-10-0-0-1.ec2.internal', 'Mein Rechner!', '…'];
   const expected = ['p1', 'web-1', 'ip-10-0-0-1', 'mein-rechner', null];
   assert.deepEqual(labels.map(hostLabel), expected);
 });
 
-test('a host that is called otherwise has only its new name', () => {
+test('changing the nickname of a host replaces its DNS name', () => {
   const host = new Mesh().host(1, 'debian');
   host.check();
   host.nickname = 'db1';
@@ -58,7 +58,7 @@ test('a host that is called otherwise has only its new name', () => {
   assert.deepEqual(host.list(), ['db1.weave.local. 10.32.0.1']);
 });
 
-test('a newcomer with the nickname of another host gets a name of its own, and keeps it', () => {
+test('a new host with a duplicate nickname gets a suffixed DNS name and keeps it after a restart', () => {
   const mesh = new Mesh();
   const old = mesh.host(9, 'debian');
   old.check();
@@ -68,43 +68,43 @@ test('a newcomer with the nickname of another host gets a name of its own, and k
   newcomer.check();
   assert.equal(newcomer.name(), null, 'until it knows the others');
   newcomer.knowsOthers = true;
-  mesh.tell();
+  mesh.sync();
   newcomer.check();
   assert.equal(newcomer.name(), 'debian-0002.weave.local.');
-  mesh.tell();
+  mesh.sync();
   old.check();
   assert.deepEqual(old.list(), [
     'debian-0002.weave.local. 10.32.0.2',
     'debian.weave.local. 10.32.0.9',
   ]);
-  // Started anew while the other one is off.
+  // Restart the new host while the other host is offline.
   const again = new Mesh().host(2, 'debian', 'debian-0002.weave.local.');
   again.check();
   assert.equal(again.name(), 'debian-0002.weave.local.');
 });
 
-test('a name that would be more than a name in /etc/hosts is left out', () => {
+test('hostnames that could inject entries into /etc/hosts are ignored', () => {
   const mesh = new Mesh();
   const [honest, hostile] = [mesh.host(1, 'p1'), mesh.host(2, 'p2')];
   honest.check();
   for (const label of ['a\nfe80::1\tlocalhost\t#', 'a localhost', 'www.bank', '']) {
     hostile.names.register(`${label}.${DOMAIN}`, HOST_IDENT, parseAddress('10.32.0.2'));
   }
-  mesh.tell();
+  mesh.sync();
   assert.deepEqual(honest.list(), ['p1.weave.local. 10.32.0.1']);
 });
 
-test('of two hosts that meet with one name, one gets another', () => {
+test('when two hosts with the same DNS name connect, one of them is renamed', () => {
   const mesh = new Mesh();
   const hosts = [mesh.host(1, 'debian'), mesh.host(2, 'debian')];
   for (const host of hosts) host.check();
-  mesh.tell();
+  mesh.sync();
   for (const host of hosts) host.check();
   const names = hosts.map((host) => host.name());
   assert.deepEqual(names, ['debian.weave.local.', 'debian-0002.weave.local.']);
 });
 
-test('the name goes with the address, and yields to a workload that has it', () => {
+test('the DNS name of a host follows its address and changes if a workload uses the same name', () => {
   const host = new Mesh().host(1, 'web');
   host.check();
   host.addresses = ['10.32.0.7'];
@@ -118,7 +118,7 @@ test('the name goes with the address, and yields to a workload that has it', () 
   assert.deepEqual(host.list(), []);
 });
 
-test('a host with addresses of both families has one name for them', () => {
+test('a dual-stack host gets A and AAAA records under one name', () => {
   const host = new Mesh().host(1, 'p1');
   const records = (): string[] =>
     host.names.own().map(({ hostname, type, data }) => `${hostname} ${type} ${data}`);

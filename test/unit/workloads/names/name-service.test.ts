@@ -1,4 +1,4 @@
-/** The name service learns of workloads without looking at all others each time. */
+/** Tests that the name service registers a workload without scanning all the others. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -7,7 +7,7 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { NameService, type NameServiceDeps } from '../../../../workloads/names/name-service.js';
 import { testEnv } from '../../../support/env.js';
 
-test('to attach a workload does not list the others', async () => {
+test('registering DNS names for a new workload does not list all attached workloads', async () => {
   let lists = 0;
   const host = {
     attachments: async () => {

@@ -1,4 +1,6 @@
-/** Routes of the name service: recorded requests to the original, and new kinds of records. */
+/**
+ * Tests the DNS HTTP API with requests recorded from Weave Net 2, and with the new record types.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
@@ -48,7 +50,7 @@ function start() {
   return { names, send };
 }
 
-test('responses to recorded requests about names are those of the original', async () => {
+test('DNS API responses match those recorded from Weave Net 2', async () => {
   const { send } = start();
   const { calls } = loadVectors<{ calls: Call[] }>('http-api-calls.json');
   const here = calls.filter(({ path }) => /^\/(name|domain|dns-address|status\/dns)/.test(path));
@@ -60,7 +62,7 @@ test('responses to recorded requests about names are those of the original', asy
   }
 });
 
-test('a removal also reads the form: a name given there restricts it', async () => {
+test('DELETE /name removes only the name given in the form body', async () => {
   const { send, names } = start();
   for (const fqdn of ['a.weave.local', 'b.weave.local']) {
     await send({ method: 'PUT', path: '/name/c1/10.32.0.1', form: { fqdn } });
@@ -69,7 +71,7 @@ test('a removal also reads the form: a name given there restricts it', async () 
   assert.deepEqual(names.live(), ['b.weave.local. 10.32.0.1 c1']);
 });
 
-test('IPv6 addresses are stored, invalid ones refused', async () => {
+test('the DNS API accepts IPv6 addresses and rejects invalid addresses and names', async () => {
   const { send, names } = start();
   const put = (path: string, form = { fqdn: 'a.weave.local' }) =>
     send({ method: 'PUT', path, form });
@@ -85,7 +87,7 @@ test('IPv6 addresses are stored, invalid ones refused', async () => {
   assert.equal((await put('/name/c1')).status, 400);
 });
 
-test('aliases and services can be registered', async () => {
+test('the DNS API registers CNAME records and rejects unsupported record types', async () => {
   const { send, names } = start();
   const form = { fqdn: 'alias.weave.local', type: 'CNAME', data: 'web.weave.local' };
   assert.equal((await send({ method: 'PUT', path: '/name/c1', form })).status, 204);

@@ -1,4 +1,4 @@
-/** DNS names of workloads and containers: derivation, registration, removal. */
+/** Tests how the DNS names of workloads and containers are derived, registered and removed. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ContainerInfo } from '../../../../core/containers.js';
@@ -24,11 +24,11 @@ const container = (changed: Partial<ContainerInfo> = {}): ContainerInfo => ({
   ...changed,
 });
 
-test('the name is the full host name, a label, the host name or the container name', () => {
+test('the DNS name of a container comes from its FQDN, a label, its hostname or its container name', () => {
   const named = (changed: Partial<ContainerInfo>, naming = PLAIN) =>
     containerFqdn(container(changed), naming, 'weave.local.');
   assert.equal(named({}), 'web.weave.local.');
-  // As with --net=container:OTHER.
+  // With --net=container:OTHER, the hostname is the other container's ID.
   assert.equal(named({ hostname: '0123456789ab' }), 'web.weave.local.');
   assert.equal(named({ hostname: 'h' }), 'h.weave.local.');
   assert.equal(named({ hostname: 'h', domainname: 'foo.bar' }), 'h.foo.bar.');
@@ -65,7 +65,7 @@ function rig() {
   return { engine, workloads, live, names: names.names, state };
 }
 
-test('names given at attach are completed, and removed with their address', async () => {
+test('DNS names given at attach time are qualified with the domain and removed on detach', async () => {
   const { workloads, live } = rig();
   await workloads.attached('broken', ['10.1.0.1/24', '10.2.0.1/24'], ['web.', 'x.example.']);
   assert.deepEqual(live(), ['web.weave.local. 10.1.0.1', 'web.weave.local. 10.2.0.1']);
@@ -73,7 +73,7 @@ test('names given at attach are completed, and removed with their address', asyn
   assert.deepEqual(live(), ['web.weave.local. 10.2.0.1']);
 });
 
-test('a container has its own name, unless it has ended', async () => {
+test('an attached container gets a DNS name only while it is running', async () => {
   const { engine, workloads, live } = rig();
   engine.set(ID, container());
   await workloads.attached(ID, ['10.1.0.1/24'], []);
@@ -82,10 +82,10 @@ test('a container has its own name, unless it has ended', async () => {
   assert.equal(await workloads.nameOf(ID), null);
 });
 
-test('a container attached without names has none for these addresses', async () => {
+test('addresses attached without DNS get no automatic name', async () => {
   const { engine, workloads, live, names, state } = rig();
   engine.set(ID, container());
-  // Its engine may have been listed before the call for it was at its end.
+  // The engine's container list may be processed before the attach request completes.
   await workloads.attached(ID, ['10.1.0.1/24'], []);
   state.wish = { ...NO_WISH, nameless: ['10.1.0.1/24'] };
   await workloads.attached(ID, ['10.1.0.1/24'], []);
@@ -96,7 +96,7 @@ test('a container attached without names has none for these addresses', async ()
   assert.deepEqual(live(), named, 'by hand, and for another network');
 });
 
-test('a renamed container keeps only the names that it has for another reason', async () => {
+test('a renamed container loses its old DNS name unless it is also an alias or the hostname', async () => {
   const { engine, workloads, live, names } = rig();
   const cidrs = ['10.1.0.1/24'];
   const rename = async (before: string, name: string, given: string[], hostname?: string) => {

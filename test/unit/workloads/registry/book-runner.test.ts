@@ -1,4 +1,7 @@
-/** The book's decisions are carried out, and its listeners told, also if one of them fails. */
+/**
+ * Tests that the workload registry's actions are executed and its subscribers notified, even if a
+ * subscriber fails.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { BookRunner, type BookRunnerDeps } from '../../../../workloads/registry/book-runner.js';
@@ -24,7 +27,7 @@ function rig(first: readonly string[] | null) {
   };
 }
 
-test('listeners are told once of a change of ports; one that failed is told again', async () => {
+test('subscribers are notified once when bridge ports change, and again if they failed', async () => {
   const { state, workloads } = rig(['a']);
   const calls: string[] = [];
   let fails = true;
@@ -46,19 +49,19 @@ test('listeners are told once of a change of ports; one that failed is told agai
   assert.deepEqual(calls, ['changed', 'changed']);
 });
 
-test('an engine that was reached is told to all, also if one of them fails', async () => {
+test('all subscribers are notified of a container listing, even if one of them throws', async () => {
   const { workloads } = rig([]);
-  let told = 0;
+  let notified = 0;
   const handleContainersListed = async (): Promise<void> => {
-    told += 1;
+    notified += 1;
     throw new Error('not now');
   };
   for (let i = 0; i < 2; i++) workloads.subscribe({ handleContainersListed });
   await workloads.handleListed();
-  assert.equal(told, 2);
+  assert.equal(notified, 2);
 });
 
-test('a workload whose port has gone loses names, requests and addresses', async () => {
+test('a workload whose port disappears loses its DNS names, pending requests and addresses', async () => {
   const { state, workloads } = rig(['a']);
   const calls: string[] = [];
   workloads.use({
@@ -84,7 +87,7 @@ test('a workload whose port has gone loses names, requests and addresses', async
   assert.deepEqual(calls.slice(2), ['addresses of blue']);
 });
 
-test('whoever starts a container can wait until it is attached again', async () => {
+test('a caller that restarts a container can wait for it to be reattached', async () => {
   const { workloads, health } = rig([]);
   const calls: string[] = [];
   workloads.wish(ID, { ...NO_WISH, cidrs: ['10.36.0.1/16'] });

@@ -1,4 +1,6 @@
-/** Whose interface it is, from the links of both namespaces; and turns of the event loop. */
+/**
+ * Tests identifying a workload's veth pair, and that attaching workloads yields to the event loop.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
@@ -32,7 +34,7 @@ const portWith = (fields: Partial<LinkState> = {}): LinkState => {
   return veth({ name, index: 9, peerIndex: 2, peerNetnsId: 1, ...fields });
 };
 
-test('an interface is recognised by its bridge or by the name of its port', () => {
+test('a workload interface is recognised by its bridge or by its port name', () => {
   const find = (port: LinkState | null, inside: LinkState | null = inner, alias = 'c1') =>
     connector(inside, port).find(WORKLOAD, 'ethwe', alias)?.port.name ?? null;
   assert.equal(find(portWith()), workloadPortName(WORKLOAD.inode));
@@ -44,7 +46,7 @@ test('an interface is recognised by its bridge or by the name of its port', () =
     { name: 'veth7' },
     { master: 'docker0' },
     { peerIndex: 3 },
-    // The same two numbers, but another namespace.
+    // The interface indexes match, but the peer is in a different namespace.
     { peerNetnsId: 2, master: 'weave' },
     { peerNetnsId: null, peerName: 'here' },
   ]) {
@@ -53,7 +55,7 @@ test('an interface is recognised by its bridge or by the name of its port', () =
   assert.equal(find(portWith(), { ...inner, kind: 'dummy', peerIndex: null }), null);
 });
 
-test('a pod keeps its interface to itself, whatever its alias says, and others share theirs', () => {
+test('the interface of a pod matches only that pod, while other workloads may share an interface', () => {
   const pod = 'cni:net:c1:ethwe';
   const find = (port: Partial<LinkState>, alias: string) =>
     connector(inner, portWith({ master: 'weave', ...port })).find(WORKLOAD, 'ethwe', alias) !==
@@ -68,7 +70,7 @@ test('a pod keeps its interface to itself, whatever its alias says, and others s
   assert.equal(find({ alias: '/run/netns/c1' }, '4711'), true, 'the same in other words');
 });
 
-test('no two workloads are attached in the same turn of the event loop', async () => {
+test('each workload is attached in a separate event loop iteration', async () => {
   const turns: number[] = [];
   let turn = 0;
   const ip = {

@@ -1,4 +1,4 @@
-/** Looking up containers over Docker's API. */
+/** Tests looking up containers through the Docker API. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -25,7 +25,7 @@ async function rig(t: TestContext) {
   };
 }
 
-test('containers are found by name and by the start of the id, at any engine', async (t) => {
+test('a container is found by name or ID prefix in any configured engine', async (t) => {
   const { one, two, engines } = await rig(t);
   one.containers.push({ id: A, name: 'blue', pid: 11 });
   two.containers.push({ id: B, name: 'green', pid: 12 });
@@ -34,7 +34,7 @@ test('containers are found by name and by the start of the id, at any engine', a
   assert.equal(await engines.find('red'), null);
 });
 
-test('names of running containers, except those of an engine that fails', async (t) => {
+test('listing container names skips stopped containers and failing engines', async (t) => {
   const { one, two, engines } = await rig(t);
   one.containers.push({ id: A, name: 'blue', pid: 11, links: ['/other/alias'] });
   two.containers.push({ id: B, name: 'green', pid: 0 });

@@ -1,4 +1,7 @@
-/** Following containers over Docker's API: list, events, broken streams, invalid events. */
+/**
+ * Tests watching containers through the Docker API: listing, events, broken streams and invalid
+ * events.
+ */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { createServer, type Server, type ServerResponse } from 'node:http';
@@ -72,7 +75,7 @@ function rig(t: TestContext) {
   return { engine, watch, seen };
 }
 
-test('list, events, and changes while the engine was not running', async (t) => {
+test('container state follows engine events and is resynchronised after an engine restart', async (t) => {
   const { engine, watch, seen } = rig(t);
   const states = () => [A, B, C].map((id) => watch.stateOf(id));
   assert.deepEqual(states(), [null, null, null], 'no engine, no answer');
@@ -85,7 +88,7 @@ test('list, events, and changes while the engine was not running', async (t) => 
   const other = join(dirname(engine.path), 'absent.sock');
   assert.equal(watch.stateOf(B, other), null, 'its own engine is away');
   engine.event('start', B);
-  // Half an event, then its rest; podman's words; what is none.
+  // Send a Podman-style event split across two writes, followed by invalid events.
   const died = JSON.stringify({ Type: 'container', status: 'died', Actor: { ID: A } });
   engine.say(`${died.slice(0, 20)}`);
   engine.say(`${died.slice(20)}\ngarbage\n{}\nnull\n{"Action":"die"}\n`);
@@ -105,7 +108,7 @@ test('list, events, and changes while the engine was not running', async (t) => 
   assert.equal(watch.stateOf(B), 'gone');
 });
 
-test('a Docker engine that systemd would start is left asleep', async (t) => {
+test('watching containers does not start a socket-activated Docker engine', async (t) => {
   const root = mkdtempSync(join(tmpdir(), 'weave-host-'));
   t.after(() => rmSync(root, { recursive: true }));
   const write = (path: string, text: string): void => {
@@ -122,7 +125,7 @@ test('a Docker engine that systemd would start is left asleep', async (t) => {
   assert.deepEqual(isAwake(), [true, true]);
   rmSync(join(root, '/proc/4711'), { recursive: true });
   assert.deepEqual(isAwake(), [false, true]);
-  // All processes are looked at only if there is a new one.
+  // The process list is rescanned only if the last PID in /proc/loadavg has changed.
   write('/proc/loadavg', '0.00 0.01 0.05 1/123 4711\n');
   assert.deepEqual(isAwake(), [false, true]);
   write('/proc/4712/comm', 'dockerd\n');
@@ -131,10 +134,10 @@ test('a Docker engine that systemd would start is left asleep', async (t) => {
   assert.deepEqual(isAwake(), [true, true]);
   rmSync(join(root, '/proc/4712'), { recursive: true });
   assert.deepEqual(isAwake(), [false, true]);
-  // In a container, and without systemd, nobody else would start it.
+  // If PID 1 is not systemd, as in a container, connecting cannot activate the engine.
   write('/proc/1/comm', 'weaver\n');
   assert.deepEqual(isAwake(), [true, true]);
-  // And it is not called until it is up.
+  // The watcher does not connect until the engine is running.
   const { engine, seen } = rig(t);
   await engine.start();
   let isUp = false;
@@ -153,14 +156,14 @@ test('a Docker engine that systemd would start is left asleep', async (t) => {
   await waitFor('list', 5_000, () => seen.includes('listed'));
 });
 
-test('the longer an engine is stopped, the less often it is looked for', async (t) => {
+test('a stopped container engine is polled with backoff', async (t) => {
   const { engine } = rig(t);
   await engine.start();
   t.mock.timers.enable({ apis: ['setTimeout'] });
-  let looks = 0;
+  let polls = 0;
   const handlers = { onEvent: () => {}, onListed: () => {} };
   const watch = new ContainerWatch([engine.path], handlers, silentLogger, async () => {
-    looks += 1;
+    polls += 1;
     return false;
   });
   t.after(() => watch.stop());
@@ -169,5 +172,5 @@ test('the longer an engine is stopped, the less often it is looked for', async (
     await setImmediate();
     t.mock.timers.tick(1000);
   }
-  assert.ok(looks >= 12 && looks < 20, `${looks} times within a minute`);
+  assert.ok(polls >= 12 && polls < 20, `${polls} times within a minute`);
 });

@@ -1,4 +1,4 @@
-/** What a workload's interface is to have, for each state of its host. */
+/** Tests the desired configuration of a workload's interface for different host states. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, parseCidr } from '../../../../core/ip.js';
@@ -20,7 +20,7 @@ function gateways(own: string, exposed: string, forwardsIpv6: boolean): string {
   return [...routes.map(({ gateway }) => gateway), resolver?.address].join(' ');
 }
 
-test('gateways and name server are the first addresses of the host beside the workload', () => {
+test('the gateway and nameserver of a workload are the first host addresses in its subnet', () => {
   const both = '10.2.1.5/24 fd00::a02:105/120';
   const host = '10.9.0.1/16 10.2.1.1/24 fd00::a02:101/120 10.2.1.2/24';
   assert.equal(gateways(both, host, true), '10.2.1.1 fd00::a02:101 10.2.1.1');
@@ -30,7 +30,7 @@ test('gateways and name server are the first addresses of the host beside the wo
   assert.equal(gateways(both, '', true), '  ');
 });
 
-test('IPv6 addresses follow the range; those that others have set stay', () => {
+test('derived IPv6 addresses follow a change of range, and unrelated IPv6 addresses are kept', () => {
   const present = cidrs('10.2.1.5/24 fd00::a02:105/120 10.2.1.7/24 fd00::5/64 fd77::a02:107/120');
   const twinsFor = (range: string | null) => {
     const twins = new Ipv6Twins(range === null ? null : parseCidr(range));

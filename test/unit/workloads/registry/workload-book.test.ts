@@ -1,4 +1,6 @@
-/** What the book has done when workloads come, end, start anew or are missed by everybody. */
+/**
+ * Tests the workload registry when workloads start, stop, restart or disappear without an event.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ContainerState } from '../../../../core/containers.js';
@@ -33,7 +35,7 @@ function rig(stored: readonly StoredWorkload[] = []) {
     action.type === 'attach'
       ? `attach ${action.id.slice(0, 4)} ${action.addresses.join(' ')}`
       : `${action.type} ${action.type === 'save' ? '' : action.id.slice(0, 4)}`.trim();
-  /** All that was asked for since the last call, but for writes to disk. */
+  /** Returns the actions requested since the last call, except saves. */
   const done = (): string[] => {
     const actions: string[] = [];
     for (let next = book.pollAction(); next !== null; next = book.pollAction()) {
@@ -41,7 +43,10 @@ function rig(stored: readonly StoredWorkload[] = []) {
     }
     return actions;
   };
-  /** Looks at the host every five seconds, as the router does. */
+  /**
+   * Advances the clock, polling the interfaces every five seconds as the router does. Returns the
+   * resulting actions.
+   */
   const pass = (ms: number): string[] => {
     const actions: string[] = [];
     for (const endMs = state.nowMs + ms; state.nowMs < endMs; ) {
@@ -58,7 +63,7 @@ function rig(stored: readonly StoredWorkload[] = []) {
   return { book, ports, namespaces, state, done, pass, happens };
 }
 
-test('without a port the namespace or the engine decides, and it is asked twice', () => {
+test('a workload without a port is considered gone after two checks of its namespace or engine', () => {
   const { book, namespaces, state, pass } = rig();
   namespaces.add('blue');
   for (const id of ['blue', 'gone', ID]) book.expect(id);
@@ -70,7 +75,7 @@ test('without a port the namespace or the engine decides, and it is asked twice'
   assert.deepEqual(pass(10 * SECOND), ['ended abab']);
 });
 
-test('a port that the kernel is removing revives no container, one shared with others does', () => {
+test('a dead container stays attached only if its port outlives it, as with a shared namespace', () => {
   const { book, ports, state, pass, happens } = rig();
   book.expect(ID, 'p1');
   ports.add('p1');
@@ -86,19 +91,19 @@ test('a port that the kernel is removing revives no container, one shared with o
   assert.ok(book.isAttached(ID));
 });
 
-test('a port with the name of a former one does not revive the former workload', () => {
+test('reusing a port name does not revive the previous workload', () => {
   const { book, ports, state, pass, happens } = rig();
   ports.add('p1');
   book.expect(ID, 'p1');
   state.container = 'stopped';
   happens('died');
-  // The kernel gives the number of its namespace to the next one.
+  // The kernel reuses the namespace inode number, so the next workload gets the same port name.
   book.expect('blue', 'p1');
   assert.deepEqual(pass(40 * SECOND), ['release-addresses abab']);
   assert.deepEqual([...book.ports()], [['p1', 'blue']]);
 });
 
-test('a container that has lost one of its interfaces runs on while its engine restarts', () => {
+test('a running container that lost an interface is not considered gone while its engine restarts', () => {
   const { book, state, pass } = rig();
   book.expect(ID, 'p1');
   state.container = 'running';
@@ -109,7 +114,7 @@ test('a container that has lost one of its interfaces runs on while its engine r
   assert.deepEqual(pass(10 * SECOND), ['ended abab']);
 });
 
-test('of a container that no engine has, nothing is left', () => {
+test('a container unknown to every engine is forgotten once its port or last address is removed', () => {
   const { book, ports, pass } = rig();
   for (const end of [() => ports.clear(), () => book.detach(ID, ['10.36.0.1/16'], true)]) {
     ports.add('p1');
@@ -122,28 +127,30 @@ test('of a container that no engine has, nothing is left', () => {
   }
 });
 
-test('what ended while no router ran loses its addresses at the start', () => {
+test('workloads that exited while the router was down lose their addresses at startup', () => {
   const stored = { port: 'p1', engine: null, spec: null, routes: [] };
   const { book, ports, done } = rig([
     { ...stored, id: 'blue' },
     { ...stored, id: 'gone', port: 'p2' },
   ]);
   ports.add('p1');
-  // The allocator knows of two more, one of which may run: its engine does not answer yet.
+  // The allocator knows two more owners. One is a container that may still be running, because its
+  // engine has not responded yet.
   const holders = [ID, 'lost', 'gone'].map((id): [string, null] => [id, null]);
   book.begin(new Map(holders), ports, 0);
   assert.deepEqual(done(), ['release-addresses gone', 'release-addresses lost']);
   assert.deepEqual(book.list(), [{ ...stored, id: 'blue' }]);
 });
 
-test('a restarted container is attached as before', () => {
+test('a restarted container is reattached with its previous addresses and names', () => {
   const { book, state, done, happens } = rig();
   assert.deepEqual(happens('started'), [], 'not attached by us');
   book.wish(ID, wish());
   book.wish(ID, wish({ cidrs: ['10.36.0.2/16'], names: [], nameless: ['10.36.0.2/16'] }));
   happens('died');
   assert.deepEqual(happens('started'), ['attach abab 10.36.0.1/16 10.36.0.2/16']);
-  // It starts once more: the interface that is being made is in a namespace that has gone.
+  // The container restarts again, so the attach in progress targets a namespace that no longer
+  // exists.
   assert.deepEqual(happens('started'), []);
   book.handleAttached(ID, ['10.36.0.1/16', '10.36.0.2/16'], 0);
   assert.deepEqual(done(), ['attach abab 10.36.0.1/16 10.36.0.2/16']);
@@ -159,7 +166,7 @@ test('a restarted container is attached as before', () => {
   assert.ok(!book.isDetached(ID));
 });
 
-test('lines of /etc/hosts are remembered until the last address is gone', () => {
+test('the /etc/hosts entries of a container are remembered until its last address is detached', () => {
   const { book } = rig();
   for (const hosts of [{ own: true, others: [] }, { own: false, others: ['10.2.1.9\tdb'] }, null]) {
     book.wish(ID, wish({ hosts }));
@@ -170,7 +177,7 @@ test('lines of /etc/hosts are remembered until the last address is gone', () => 
   assert.equal(book.wishOf(ID)?.hosts, null);
 });
 
-test('an address that the user adds while a container is attached again is remembered', () => {
+test('an address added while a container is being reattached is remembered', () => {
   const { book, happens } = rig();
   book.wish(ID, wish({ cidrs: ['net:10.36.0.0/16'] }));
   happens('started');
@@ -180,7 +187,7 @@ test('an address that the user adds while a container is attached again is remem
   assert.deepEqual(book.wishOf(ID)?.nameless, ['10.2.1.1/24']);
 });
 
-test('addresses that others have by now are replaced, unless the user chose them', () => {
+test('on reattach, addresses that are now taken are replaced unless the user specified them', () => {
   const { book, done, happens } = rig();
   const refusal = { code: 'address-in-use', text: 'taken' };
   const cidrs = ['net:10.37.0.0/16', '10.36.0.1/16'];
@@ -198,7 +205,7 @@ test('addresses that others have by now are replaced, unless the user chose them
   assert.deepEqual([done(), book.wishOf(ID)?.cidrs], [[], ['10.36.0.1/16']]);
 });
 
-test('a container that cannot be attached is in the status, and tried again', () => {
+test('a failure to reattach a container is reported and retried', () => {
   const { book, state, done, pass, happens } = rig();
   state.container = 'running';
   const refuse = (code: string): void =>
@@ -225,7 +232,7 @@ test('a container that cannot be attached is in the status, and tried again', ()
   assert.deepEqual([book.faults(), pass(60 * SECOND)], [[], []], 'it was detached meanwhile');
 });
 
-test('an engine that is reached again makes up for what it did not tell', () => {
+test('container events missed while the engine was unreachable are reconciled on reconnect', () => {
   const { book, state, ports, done, pass } = rig();
   ports.add('p1');
   book.expect(ID, 'p1');

@@ -1,4 +1,7 @@
-/** The file of names, attachments and leases: delayed writes, damage, files of other peers. */
+/**
+ * Tests the state file for names, attachments and leases: delayed writes, corruption and peer name
+ * changes.
+ */
 
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
@@ -21,7 +24,7 @@ const WEB = {
   attached: true,
   isTwin: true,
 };
-const LINE = {
+const ENTRY = {
   id: 'c1',
   port: 'p1',
   engine: null,
@@ -29,7 +32,7 @@ const LINE = {
   routes: [{ destination: '0.0.0.0/0', gateway: '10.2.1.9' }],
 };
 
-const LENDER: StoreSection<{ lent: string[] }> = {
+const LEASE_SECTION: StoreSection<{ lent: string[] }> = {
   schema: z.object({ lent: z.array(z.string()) }),
   empty: { lent: [] },
   leasedAddresses: ({ lent }) => lent,
@@ -43,26 +46,31 @@ function rig(t: TestContext) {
   const log = { ...silentLogger, error: note, warn: note };
   const open = (localPeer = 7): WorkloadStore =>
     new WorkloadStore(
-      { dbPrefix: join(folder, 'db-'), localPeer: localPeer as PeerName, sections: [LENDER] },
+      {
+        dbPrefix: join(folder, 'db-'),
+        localPeer: localPeer as PeerName,
+        sections: [LEASE_SECTION],
+      },
       { log, health: newHealth(log) },
     );
   const write = async (store = open()): Promise<void> => {
     store.keep('names', () => [WEB]);
-    store.keep('workloads', () => [LINE]);
+    store.keep('workloads', () => [ENTRY]);
     store.touch();
     await store.flush();
   };
   return { folder, path: join(folder, 'db-workloads.json'), errors, open, write };
 }
 
-test('many changes are one delayed write, and nobody loses the part of another', async (t) => {
+test('many workload changes are batched into one write that preserves the other sections', async (t) => {
   const { path, open, write } = rig(t);
   await write();
   assert.equal(statSync(path).mode & 0o777, 0o600);
   const store = open();
-  assert.deepEqual([store.loaded.names, store.loaded.workloads], [[WEB], [LINE]]);
+  assert.deepEqual([store.loaded.names, store.loaded.workloads], [[WEB], [ENTRY]]);
   let asked = 0;
-  // Docker's part starts late, or not at all.
+  // Update only the names. The owner of another section, such as the Docker plugin, may start late
+  // or never.
   store.keep('names', () => {
     asked++;
     return [];
@@ -72,10 +80,10 @@ test('many changes are one delayed write, and nobody loses the part of another',
   await store.flush();
   assert.equal(asked, 1);
   const { names, workloads } = open().loaded;
-  assert.deepEqual([names, workloads], [[], [LINE]]);
+  assert.deepEqual([names, workloads], [[], [ENTRY]]);
 });
 
-test('what ends after its router has stopped changes nothing for the next one', async (t) => {
+test('a closed workload store cannot overwrite the state of the next router', async (t) => {
   const { open, write } = rig(t);
   const former = open();
   await write(former);
@@ -89,7 +97,7 @@ test('what ends after its router has stopped changes nothing for the next one', 
   assert.deepEqual(open().loaded.names, [WEB]);
 });
 
-test('names of another peer are kept under another name, attachments stay', async (t) => {
+test('after a peer name change, stored DNS names are moved to a backup file and attachments are kept', async (t) => {
   const { path, open, write } = rig(t);
   await write();
   const content = readFileSync(path, 'utf8');
@@ -98,10 +106,10 @@ test('names of another peer are kept under another name, attachments stay', asyn
   await other.flush();
   assert.equal(readFileSync(`${path}.other-peer-1`, 'utf8'), content);
   const { names, workloads } = open(8).loaded;
-  assert.deepEqual([names, workloads], [[], [LINE]]);
+  assert.deepEqual([names, workloads], [[], [ENTRY]]);
 });
 
-test('damaged files are ignored', async (t) => {
+test('a corrupt workload state file is logged and ignored', async (t) => {
   const { path, errors, open, write } = rig(t);
   await write();
   const good = readFileSync(path, 'utf8');
@@ -110,7 +118,7 @@ test('damaged files are ignored', async (t) => {
   assert.equal(errors.length, 1);
 });
 
-test('a full disk is logged once, and all remains in memory', async (t) => {
+test('repeated failures to write the workload state file are logged only once', async (t) => {
   const { folder, errors, open } = rig(t);
   const store = open();
   rmSync(folder, { recursive: true });
@@ -123,15 +131,15 @@ test('a full disk is logged once, and all remains in memory', async (t) => {
   assert.equal(errors.length, 1);
 });
 
-test('preserves the section of a feature through a run in which it is disabled', async (t) => {
+test('the stored state of a feature survives a run in which the feature is disabled', async (t) => {
   const { open, write } = rig(t);
   const enabled = open();
-  assert.deepEqual(enabled.section(LENDER).loaded.lent, []);
-  enabled.section(LENDER).keep('lent', () => ['10.2.1.7/24']);
+  assert.deepEqual(enabled.section(LEASE_SECTION).loaded.lent, []);
+  enabled.section(LEASE_SECTION).keep('lent', () => ['10.2.1.7/24']);
   await write(enabled);
   await write(open());
   const store = open();
-  assert.deepEqual(store.section(LENDER).loaded.lent, ['10.2.1.7/24']);
+  assert.deepEqual(store.section(LEASE_SECTION).loaded.lent, ['10.2.1.7/24']);
   assert.deepEqual(store.leasedAddresses(), ['10.2.1.7/24']);
-  assert.throws(() => store.section({ ...LENDER }), /not registered/);
+  assert.throws(() => store.section({ ...LEASE_SECTION }), /not registered/);
 });

@@ -1,4 +1,4 @@
-/** The order in which targets are looked up; handles are closed after errors. */
+/** Tests how an attach target is resolved, and that namespace handles are closed after errors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { NetnsHandle, NetnsTool } from '../../../../host/linux/host-modules.js';
@@ -52,7 +52,7 @@ function deps(open: string[]): TargetDeps {
   return { netns, engines };
 }
 
-test('path, name, process id, container, in this order', async () => {
+test('an attach target is resolved as a path, namespace name, PID or container, in that order', async () => {
   const expected: Record<string, string> = {
     '/some/path': '/some/path',
     c1: '/run/netns/c1',
@@ -65,7 +65,7 @@ test('path, name, process id, container, in this order', async () => {
   }
 });
 
-test('a workload has the same identifier however the target is written', async () => {
+test('a workload gets the same identifier regardless of how the target is specified', async () => {
   const expected: Record<string, string> = {
     c1: 'c1',
     '/run/netns/c1': 'c1',
@@ -85,7 +85,7 @@ test('a workload has the same identifier however the target is written', async (
   }
 });
 
-test('errors leave no open handle', async () => {
+test('a failed target lookup leaks no namespace handle', async () => {
   const expected: Record<string, string> = {
     '': 'target-invalid',
     'a/b': 'target-invalid',

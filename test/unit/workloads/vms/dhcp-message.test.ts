@@ -1,4 +1,7 @@
-/** `DISCOVER` is what udhcpc 1.35 sends; dnsmasq and `udhcpc` read ours in test/e2e/machines. */
+/**
+ * Tests parsing and building DHCP messages. `DISCOVER` is what udhcpc 1.35 sends. Interoperability
+ * with dnsmasq and udhcpc is covered by test/e2e/machines.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../../core/ip.js';
@@ -14,7 +17,7 @@ const OPTIONS = '3501013d07015254000000013902024037070103060c0f1c2a3c0c756468637
 const NAME = '0c0477656231ff';
 const DISCOVER = Buffer.from(HEAD + IP + UDP + BOOTP + OPTIONS + NAME, 'hex');
 
-test('a question is read, and the answer has what a machine needs', () => {
+test('a DHCPDISCOVER is parsed, and the offer includes netmask, gateway, DNS server and MTU', () => {
   const question = parseDhcp(DISCOVER);
   assert.deepEqual(
     { ...question, client: Buffer.from(question.client).toString('hex') },
@@ -39,7 +42,7 @@ test('a question is read, and the answer has what a machine needs', () => {
     mtuBytes: 1376,
   };
   const frame = Buffer.from(dhcpReply(question, from, '10.32.0.7' as Ip, settings));
-  // To the machine alone, from port 67 to 68, with a checksum that is right.
+  // The reply is unicast to the VM, from port 67 to port 68, with a valid IP checksum.
   assert.equal(frame.subarray(0, 14).toString('hex'), '5254000000017a00000000010800');
   assert.equal(frame.readUInt32BE(34), (67 << 16) | 68);
   let sum = 0;
@@ -55,7 +58,7 @@ test('a question is read, and the answer has what a machine needs', () => {
   assert.equal(refusal.type, DhcpType.nak);
 });
 
-test('what is cut off is an error', () => {
+test('a truncated DHCP message is rejected', () => {
   const options = DISCOVER.indexOf('63825363', 0, 'hex') + 4;
   for (const bytes of [0, 42, 100, options - 1, options + 2, DISCOVER.length - 2]) {
     assert.throws(() => parseDhcp(DISCOVER.subarray(0, bytes)), { code: 'truncated' });

@@ -1,4 +1,4 @@
-/** Who answers a virtual machine, when, and with which address. */
+/** Tests which host answers a VM's DHCP request, when it answers, and with which address. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../../core/ip.js';
@@ -7,9 +7,11 @@ import { type DhcpMessage, DhcpType } from '../../../../workloads/vms/dhcp-messa
 import { DhcpServer } from '../../../../workloads/vms/dhcp-server.js';
 
 const [OWN, OTHER, A, B] = ['10.32.0.1', '10.32.0.2', '10.32.0.7', '10.32.0.8'] as Ip[];
-const CARD = 0x525400112233 as Mac;
+const VM_MAC = 0x525400112233 as Mac;
 
-/** What a host says at once, and after half a second. */
+/**
+ * Sends a DHCP message to a new server, and returns the server's actions during the next 500 ms.
+ */
 function ask(
   question: Partial<DhcpMessage>,
   { held = [] as Ip[], lost = [] as Ip[], isBeside = true, own = OWN as Ip | null } = {},
@@ -17,25 +19,25 @@ function ask(
 ): string[] {
   const server = new DhcpServer({
     ownAddress: () => own,
-    held: (card) => (card === CARD ? held : []),
+    held: (card) => (card === VM_MAC ? held : []),
     isLost: (address) => lost.includes(address),
   });
   const message = {
     type: DhcpType.discover,
     isReply: false,
     transaction: 1,
-    card: CARD,
+    card: VM_MAC,
     current: null,
     wanted: null,
     server: null,
     hostName: '',
     client: new Uint8Array(),
   };
-  const said: string[] = [];
+  const actions: string[] = [];
   const listen = (moment: string): void => {
     for (let one = server.pollAction(); one !== null; one = server.pollAction()) {
       const about = one.type === 'obtain' ? one.wanted : one.address;
-      said.push(`${moment}: ${one.type} ${about ?? 'none'}`);
+      actions.push(`${moment}: ${one.type} ${about ?? 'none'}`);
     }
   };
   server.handleMessage({ ...message, ...question }, isBeside, 0);
@@ -47,12 +49,12 @@ function ask(
   server.handleTimeout(500);
   listen('later');
   assert.equal(server.nextTimeout(), null);
-  return said;
+  return actions;
 }
 
 const request = (rest: Partial<DhcpMessage>) => ({ type: DhcpType.request, ...rest });
 
-test('who holds the address answers at once, wherever the machine is', () => {
+test('the host that holds the DHCP lease replies immediately, wherever the VM is running', () => {
   for (const isBeside of [true, false]) {
     assert.deepEqual(ask({}, { held: [A], isBeside }), [`at once: answer ${A}`]);
     assert.deepEqual(ask({ wanted: B }, { held: [A, B], isBeside }), [`at once: answer ${B}`]);
@@ -61,7 +63,7 @@ test('who holds the address answers at once, wherever the machine is', () => {
   }
 });
 
-test('else the host beside the machine does, unless the machine names another one', () => {
+test('without a lease, the local host of the VM allocates an address after a delay unless another server is chosen', () => {
   assert.deepEqual(ask({ wanted: A }), [`later: obtain ${A}`]);
   assert.deepEqual(ask({}, { isBeside: false }), []);
   assert.deepEqual(ask({}, {}, request({ wanted: A, server: OTHER })), []);
@@ -69,14 +71,14 @@ test('else the host beside the machine does, unless the machine names another on
   assert.deepEqual(ask(request({ wanted: A })), [`later: obtain ${A}`]);
 });
 
-test('a machine is refused an address only by the host that knows better', () => {
+test('a DHCP request for a wrong address gets a NAK only from the selected server or the local lease holder', () => {
   const after = request({ wanted: B });
   assert.deepEqual(ask(after, { held: [A] }), ['at once: answer none']);
   assert.deepEqual(ask(after, { held: [A], isBeside: false }), []);
   assert.deepEqual(ask(request({ wanted: B, server: OWN })), ['at once: answer none']);
 });
 
-test('an address that others have the better right to ends at the next renewal', () => {
+test('a DHCP lease that lost an address conflict is refused at the next renewal', () => {
   const taken = { held: [A], lost: [A] };
   assert.deepEqual(ask(request({ current: A }), taken), ['at once: answer none']);
   assert.deepEqual(ask({ wanted: A }, taken), [`later: obtain ${A}`]);
@@ -84,6 +86,6 @@ test('an address that others have the better right to ends at the next renewal',
   assert.deepEqual(ask(declined, { held: [A] }), [`at once: declined ${A}`]);
 });
 
-test('a host without an address says nothing', () => {
+test('a host without an overlay address does not answer DHCP requests', () => {
   assert.deepEqual(ask({}, { held: [A], own: null }), []);
 });
