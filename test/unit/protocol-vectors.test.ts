@@ -1,6 +1,7 @@
 /**
- * The formats of docs/protocol.md are frozen. For each input in `protocol-3.json` the router must
- * write the recorded bytes, and read them back. test/vectors/README.md says how to add a case.
+ * Guards the frozen wire formats in docs/protocol.md. For each input in `protocol-3.json`, the
+ * router must produce the recorded bytes and decode them again. See test/vectors/README.md for how
+ * to add a case.
  *
  * @tools aegis
  */
@@ -57,8 +58,8 @@ const ciphers = { aead: loadAead(), aegis: loadAegis() };
 const keyOf = ({ seed }: Input): HostKey => new HostKey(fromHex(seed));
 const passwordOf = ({ password }: Input) => parseNetworkPassword(utf8(password));
 
-/** Gives these bytes, in this order. */
-function drawing(numbers: readonly string[], id = '0'): Random {
+/** Returns a fake random source that yields the given hex strings in order. */
+function scriptedRandom(numbers: readonly string[], id = '0'): Random {
   const left = numbers.map(fromHex);
   return {
     bytes: (count) => {
@@ -70,8 +71,11 @@ function drawing(numbers: readonly string[], id = '0'): Random {
   };
 }
 
-/** @returns the contents that a part of the router writes, by subject. */
-function written(write: (book: pages.PageBook) => void): object {
+/**
+ * Runs a router component against a stub record store and returns the records it publishes, keyed
+ * by record type.
+ */
+function publishedRecords(write: (book: pages.PageBook) => void): object {
   const contents: Record<number, Uint8Array> = {};
   write({
     follow: () => {},
@@ -92,7 +96,7 @@ function session(input: Input): object {
       doorkeeper: doorkeeperFor(keyOf(end), passwordOf(input)),
       maxVersion: 3,
       ciphers: ['aes-256-gcm'],
-      random: drawing(Object.values(random), conn_id),
+      random: scriptedRandom(Object.values(random), conn_id),
     });
     return { rig: rig.start(), writes: [] as Uint8Array[] };
   });
@@ -161,11 +165,11 @@ function roster(input: Input): object {
   return { roster: made.bytes, id: made.id, tag: made.tag, alias: made.alias };
 }
 
-/** What the only host of a new network says. */
+/** Encodes the membership messages sent by the only host of a new network. */
 function members(input: Input): object {
   const host = new Members(
     { name: parsePeerName(input.name), hostKey: keyOf(input), password: passwordOf(input) },
-    { random: drawing([]), wallMs: () => 0 },
+    { random: scriptedRandom([]), wallMs: () => 0 },
   );
   const [self, digest, parts] = [host.own, toHex(host.digest()), partsOf(host.hosts())];
   const messages = [
@@ -245,7 +249,10 @@ function datagram(input: Input): object {
   return { key: keys().key, salt: keys().salt, datagram: sealed };
 }
 
-/** Both have AEGIS-256, and a neighbour has seen each at its address. */
+/**
+ * Runs a pair key exchange between two hosts that support AEGIS-256 and each have one observed
+ * address.
+ */
 function pair({ asker, answerer }: Input): object {
   const [sent, agreed] = [[] as Uint8Array[], [] as Uint8Array[]];
   const [a, b] = [
@@ -258,7 +265,7 @@ function pair({ asker, answerer }: Input): object {
       { name, ciphers: ['aegis-256'] },
       {
         keys: { hostKey: keyOf(own), keyOf: () => keyOf(other).publicKey },
-        random: drawing(own.random),
+        random: scriptedRandom(own.random),
         candidates: () => [{ ...endpoint, isSeen: true }],
         onKey: (_peer, { key }) => agreed.push(key),
         onPaired: ({ linkKey }) => agreed.push(linkKey),
@@ -294,9 +301,9 @@ function joining({ token_id, token_secret, password, options, host, router }: In
   const identity = identityOf(router);
   const issuer = hostIdOf(identity.name, identity.hostKey.publicKey);
   const token = { id: fromHex(token_id), secret: fromHex(token_secret), issuer };
-  const asking = new JoinExchange(askRouter(token, identityOf(host), drawing(host.random)));
+  const asking = new JoinExchange(askRouter(token, identityOf(host), scriptedRandom(host.random)));
   const door = { identity, find: () => token.secret, letIn: () => ({ password, options }) };
-  const answering = new JoinExchange(answerHost(door, drawing(router.random)));
+  const answering = new JoinExchange(answerHost(door, scriptedRandom(router.random)));
   const writes = [asking.handleBytes()];
   for (const end of [answering, asking, answering]) writes.push(end.handleBytes(writes.at(-1)));
   asking.handleBytes(writes.at(-1));
@@ -304,7 +311,7 @@ function joining({ token_id, token_secret, password, options, host, router }: In
   return { token: formatJoinToken(token), writes };
 }
 
-/** @returns the bytes of a value, which must be read as that value again. */
+/** Encodes a value, checks that it decodes to the same value, and returns the bytes. */
 function roundTrip<T>(
   value: T,
   encode: (value: T) => Uint8Array,
@@ -319,7 +326,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '4.2 password': (input) => {
     const { door, secret } = passwordOf(input);
     const options = { name: 1 as PeerName, hostKey: new HostKey(new Uint8Array(32)) };
-    const modules = { random: drawing([]), wallMs: () => 0 };
+    const modules = { random: scriptedRandom([]), wallMs: () => 0 };
     const { rosterId } = new Members({ ...options, password: passwordOf(input) }, modules);
     return { door, secret: secret ?? undefined, first_roster_id: rosterId };
   },
@@ -362,14 +369,14 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
     [pages.SUBJECT.rules]: roundTrip(records, encodeRecords, decodeRecords).bytes,
   }),
   '8.2 standing': ({ uid, state, absent }) =>
-    written((book) => {
+    publishedRecords((book) => {
       const modules = { book, uidOf: () => BigInt(uid), nowMs: () => 0, onNews: () => {} };
       const standings = new Standings({ ...modules, self: 1 as PeerName });
       standings.say(state);
       standings.dismiss(parsePeerName(absent), 'removed');
     }),
   '8.2 facts': ({ version, started, looped_ports }) =>
-    written((book) => {
+    publishedRecords((book) => {
       const clock = { nowMs: () => 0, wallMs: () => started * 1000 } as Clock;
       new HostFacts(1 as PeerName, version, book, clock).review(looped_ports);
     }),
@@ -393,7 +400,10 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   },
 };
 
-/** As in the file: bytes in hex, large numbers as text. */
+/**
+ * Converts a value to the vector file's JSON form, with bytes as hex and bigints as decimal
+ * strings.
+ */
 function asJson(value: unknown): unknown {
   if (value instanceof Uint8Array) return toHex(value);
   if (typeof value === 'bigint') return `${value}`;
@@ -403,13 +413,13 @@ function asJson(value: unknown): unknown {
   return Object.fromEntries(fields.map(([key, field]) => [key, asJson(field)]));
 }
 
-test('each format has its vectors', () => {
+test('every wire format has test vectors', () => {
   assert.deepEqual(Object.keys(vectors), Object.keys(FORMATS));
 });
 
 for (const [format, make] of Object.entries(FORMATS)) {
   for (const [at, vector] of (vectors[format] ?? []).entries()) {
-    test(`${format}, case ${at + 1}`, (t) => {
+    test(`the wire format "${format}" matches test vector ${at + 1}`, (t) => {
       if (vector.input.cipher === 'aegis-256' && !requireAegis(t)) return;
       const output = asJson(make(vector.input));
       if (vector.output === undefined && process.env['UPDATE_GOLDEN'] !== undefined) {
@@ -422,14 +432,14 @@ for (const [format, make] of Object.entries(FORMATS)) {
   }
 }
 
-test('the numbers of tags and subjects stay', () => {
+test('control message tags and record types keep their assigned numbers', () => {
   const { members, nameTaken, freshKeys } = TAG;
   assert.deepEqual([members, nameTaken, freshKeys], [8, 9, 10]);
   const { roundTrips, ruleFault, routes, versionLimit } = pages.SUBJECT;
   assert.deepEqual([roundTrips, ruleFault, routes, versionLimit], [5, 17, 18, 140]);
 });
 
-test('a roster with fields of a newer router is read, and passed on unchanged', () => {
+test('a membership list with unknown extension fields is accepted and forwarded unchanged', () => {
   const [{ input, output }] = vectors['5.2 roster'] as Input;
   const extended = (extension: Uint8Array): Uint8Array => {
     const reader = new ByteReader(fromHex(output.roster));

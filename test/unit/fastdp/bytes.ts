@@ -1,4 +1,4 @@
-/** Reads what the vector files write. */
+/** Types and decoding helpers for the sleeve test vectors in test/vectors/sleeve.json. */
 import { fromHex } from '../../../core/bytes.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { Datagram } from '../../../fastdp/inbound/datagram.js';
@@ -102,12 +102,15 @@ export function nameFromHex(text: string): PeerName {
   return Number.parseInt(text, 16) as PeerName;
 }
 
-/** A received datagram. */
+/** Wraps a byte range as a received datagram. */
 export function datagramOf(buffer: Uint8Array, offset = 0, bytes = buffer.length): Datagram {
   return Object.assign(new Datagram(), { buffer, offset, bytes });
 }
 
-/** The frame's bytes, or zeros, with a heartbeat's identity in place. */
+/**
+ * Returns the bytes of a vector frame. If the vector has no hex dump, returns zeros, with the
+ * connection UID filled in for a heartbeat.
+ */
 export function frameOf(frame: VectorFrame): Uint8Array {
   if (frame.frame_hex !== undefined) return fromHex(frame.frame_hex);
   const bytes = new Uint8Array(frame.length);

@@ -1,4 +1,4 @@
-/** Data planes over an IPv6 underlay, and over both families at once. */
+/** Tests the data plane over an IPv6 underlay and over a dual-stack underlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Network, type Node, setRoutes } from '../../sim/world/data-planes.js';
@@ -23,7 +23,7 @@ const overIpv6 = (change: (network: Network) => void = () => {}) => {
   };
 };
 
-/** What arrives at `b` of the frames that `a` captures. */
+/** Sends frames from `a` and returns the frames that arrive at `b`. */
 function carry({ network, a, b }: Pair, ...frames: readonly Uint8Array[]): readonly Uint8Array[] {
   for (const node of [a, b]) node.tap.frames.length = 0;
   network.capture(a, ...frames);
@@ -31,7 +31,7 @@ function carry({ network, a, b }: Pair, ...frames: readonly Uint8Array[]): reado
   return b.tap.frames;
 }
 
-test('twenty bytes less are left than over IPv4', () => {
+test('the overlay MTU is 20 bytes smaller over an IPv6 underlay than over IPv4', () => {
   for (const [cipher, mtu] of [
     ['none', 1418],
     ['nacl', 1394],
@@ -42,7 +42,7 @@ test('twenty bytes less are left than over IPv4', () => {
   }
 });
 
-test('a frame that fits is never fragmented, whatever it holds', () => {
+test('a frame within the MTU is never fragmented over an IPv6 underlay', () => {
   const drop = overIpv6(({ underlay }) => {
     underlay.dropsFragments = true;
   });
@@ -65,7 +65,7 @@ test('a frame that fits is never fragmented, whatever it holds', () => {
   }
 });
 
-test('an underlay of 1,280 bytes carries what IPv6 workloads may count on', () => {
+test('an underlay with an MTU of 1,280 still carries 1,280-byte IPv6 workload packets', () => {
   const here = pair(
     'aes-256-gcm',
     overIpv6(({ underlay }) => {
@@ -81,7 +81,7 @@ test('an underlay of 1,280 bytes carries what IPv6 workloads may count on', () =
   assert.deepEqual(carry(here, udp(1172, true), udp(1173, false)).length, 2);
   assert.deepEqual(carry(here, ethernet(0x86dd, ipv6Packet(1281 - 40))), []);
   const [tooBig] = a.tap.frames as [Uint8Array];
-  // "Packet too big", and the least MTU of IPv6: nobody sends smaller packets.
+  // Expect ICMPv6 Packet Too Big with an MTU of 1,280, the minimum that IPv6 allows.
   assert.deepEqual([tooBig[54], ...tooBig.subarray(58, 62)], [2, 0, 0, 0x05, 0]);
   assert.deepEqual(carry(here, udp(1173, true)), []);
   const fragmentationNeeded = a.tap.frames[0] as Uint8Array;
@@ -89,7 +89,7 @@ test('an underlay of 1,280 bytes carries what IPv6 workloads may count on', () =
   assert.deepEqual([...fragmentationNeeded.subarray(40, 42)], [1172 >> 8, 1172 & 255]);
 });
 
-test('a path that becomes narrower, and wider again, is followed', () => {
+test('the overlay MTU tracks an IPv6 path MTU that decreases and then recovers', () => {
   const here = pair('aes-256-gcm', overIpv6());
   greet(here);
   const { network, a, aId } = here;
@@ -106,7 +106,7 @@ test('a path that becomes narrower, and wider again, is followed', () => {
   assert.equal(a.attributes.get(aId)?.['mtu'], 1392);
 });
 
-test('a host with neighbours of both families serves broadcasts and groups to all', () => {
+test('broadcast and multicast frames reach both IPv4 and IPv6 neighbours', () => {
   const network = new Network();
   const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name)) as [
     Node,
@@ -126,7 +126,7 @@ test('a host with neighbours of both families serves broadcasts and groups to al
   network.capture(a, ...stream);
   network.run(5);
   for (const { tap } of [b, c]) assert.deepEqual(tap.frames, [arp(MAC_A), ...stream]);
-  // c's frames reach b through a, from one family to the other.
+  // Host a receives the frames of host c over IPv6 and relays them to host b over IPv4.
   network.capture(c, arp(MAC_A + 1));
   network.run(5);
   assert.deepEqual(b.tap.frames.at(-1), arp(MAC_A + 1));

@@ -1,4 +1,4 @@
-/** Large frames and open checksums through whole data planes. */
+/** Tests GSO frames and partial checksums between data planes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -23,7 +23,7 @@ import {
   openChecksum,
 } from './io/offload/frames.js';
 
-/** The segments made from scratch, with complete checksums. */
+/** Builds the expected segments of a GSO frame independently, with complete checksums. */
 function segmentsOf({ payload, segmentBytes, ...spec }: LargeShape): Uint8Array[] {
   const out: Uint8Array[] = [];
   for (let at = 0; at < payload.length; at += segmentBytes) {
@@ -43,7 +43,7 @@ function completed(frame: Uint8Array): Uint8Array {
   return copy;
 }
 
-test('a large frame arrives as the segments of its sender, with every cipher', () => {
+test('a GSO frame arrives as correctly formed segments with every cipher', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     greet(here);
@@ -58,7 +58,7 @@ test('a large frame arrives as the segments of its sender, with every cipher', (
     fc.assert(
       fc.property(spec, (shape) => {
         b.tap.frames.length = 0;
-        // A frame that waits for company keeps its place before the large one.
+        // A small frame that is still waiting to be batched must be sent before the GSO frame.
         const first = ipFrame({ ...shape, payload: payloadOf(100) }).bytes;
         network.capture(a);
         a.plane.handleFrame(first, 0, first.length, network.nowMs);
@@ -78,7 +78,7 @@ test('a large frame arrives as the segments of its sender, with every cipher', (
   }
 });
 
-test('what is unusual about a large frame is left to the way of single frames', () => {
+test('a GSO frame with an unknown destination or an unusual segment size falls back to per-frame processing', () => {
   const here = pair('aes-256-gcm');
   const { network, a, b } = here;
   const shape = { ipv6: false, payload: payloadOf(5000), segmentBytes: 1200 };
@@ -94,7 +94,7 @@ test('what is unusual about a large frame is left to the way of single frames', 
   assert.equal(b.tap.frames.length, 5);
 });
 
-test('a neighbour that knows nothing of open checksums gets complete ones', () => {
+test('completes partial checksums for a neighbour that does not support them', () => {
   const network = new Network();
   const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name));
   assert.ok(a !== undefined && b !== undefined && c !== undefined);
@@ -109,7 +109,8 @@ test('a neighbour that knows nothing of open checksums gets complete ones', () =
   assert.ok(whole !== undefined);
   const open = whole.slice();
   new DataView(open.buffer).setUint16(34 + 16, openChecksum(open, 14, 34));
-  // To an unknown address: both others get it, completed before it is shared.
+  // The destination MAC is unknown, so the checksum is completed and the frame is flooded to both
+  // peers.
   network.capture(a, open.slice());
   network.run(5);
   assert.deepEqual(hexList(b.tap.frames), hexList([whole]));
@@ -121,7 +122,7 @@ test('a neighbour that knows nothing of open checksums gets complete ones', () =
   assert.deepEqual(hexList(c.tap.frames.slice(1)), hexList([whole]));
 });
 
-test('segments that no TCP stack makes are refused, small ones beyond a rate', () => {
+test('drops TCP GSO frames with segments under 48 bytes and rate-limits those with small segments', () => {
   const here = pair('aes-256-gcm');
   greet(here);
   const { network, a, b } = here;
@@ -132,7 +133,8 @@ test('segments that no TCP stack makes are refused, small ones beyond a rate', (
   for (const segmentBytes of [1, 47]) assert.equal(take(segmentBytes, 60_000), 1);
   assert.equal(network.drops(a)['segments-too-small'], 2);
   assert.equal(take(47, 47), 0, 'a single segment is cut from nothing');
-  // Ten frames of a thousand segments pass at once, then one every 20 ms.
+  // The rate limit allows a burst of ten frames of 1,000 segments each, then one such frame every
+  // 20 ms.
   for (let i = 0; i < 10; i++) assert.equal(take(48, 48_000), 0);
   assert.equal(take(48, 48_000), 1);
   assert.equal(network.drops(a)['segment-flood'], 1);
@@ -144,7 +146,7 @@ test('segments that no TCP stack makes are refused, small ones beyond a rate', (
   assert.equal(b.tap.frames.length, 40);
 });
 
-test('UDP datagrams of a large frame may be small, but not many a second', () => {
+test('accepts UDP GSO frames with tiny segments but limits the segment rate', () => {
   const here = pair('aes-256-gcm');
   greet(here);
   const { network, a } = here;
@@ -162,7 +164,7 @@ test('UDP datagrams of a large frame may be small, but not many a second', () =>
   assert.equal(network.drops(a)['segment-flood'], 1);
 });
 
-test('an open checksum is completed before the router fragments the packet', () => {
+test('completes a partial checksum before fragmenting the packet', () => {
   const here = pair('aes-256-gcm', ({ underlay }) => {
     underlay.dropsFragments = true;
   });

@@ -1,4 +1,4 @@
-/** Data planes over paths that are narrow, lossy, silent or change. */
+/** Tests the data plane over paths with a small or changing MTU, packet loss or a total outage. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Network, setRoutes } from '../../sim/world/data-planes.js';
@@ -14,7 +14,7 @@ import {
   udp,
 } from '../../sim/world/two-planes.js';
 
-test('big packets: DF is answered, others are fragmented or left to the stack', () => {
+test('an oversized packet triggers an ICMP error if DF is set, and is fragmented otherwise', () => {
   const here = pair('nacl', (network) => {
     network.underlay.dropsFragments = true;
   });
@@ -45,7 +45,7 @@ test('big packets: DF is answered, others are fragmented or left to the stack', 
   assert.equal(network.drops(a)['exceeds-datagram'], 1);
 });
 
-test('a packet that is too big is not answered if it is for a group, or an ICMP error', () => {
+test('sends no ICMP error for an oversized multicast packet or an oversized ICMP error', () => {
   const here = pair('nacl');
   const { network, a, b } = here;
   greet(here);
@@ -60,17 +60,18 @@ test('a packet that is too big is not answered if it is for a group, or an ICMP 
     network.capture(a, ethernet(0x0800, packet));
     return a.tap.frames.length > 0;
   };
-  // Of these only echo reply and request are no errors. Source: RFC 1122 3.2.2.
+  // Echo reply (0) and echo request (8) are the only types in this list that are not errors.
+  // Source: RFC 1122 3.2.2.
   assert.deepEqual([0, 3, 4, 5, 8, 11, 12].filter(isAnswered), [0, 8]);
 });
 
-test('only the first fragment of a packet is taken for a TCP handshake', () => {
+test('MSS clamping applies only to the first fragment of a packet', () => {
   const here = pair('nacl');
   const { network, a, b } = here;
   greet(here);
   const segmentSizeAfter = (fragmentOffset: number): number => {
     const packet = ipv4Packet({ payloadBytes: 24, df: false, protocol: 6, fragmentOffset });
-    // A SYN that asks for 9,000 bytes.
+    // Build a SYN with an MSS of 9,000 bytes.
     packet.set([0x60, 2], 32);
     packet.set([2, 4, 0x23, 0x28], 40);
     network.capture(a, ethernet(0x0800, packet));
@@ -82,7 +83,7 @@ test('only the first fragment of a packet is taken for a TCP handshake', () => {
   for (let bit = 0; bit < 13; bit++) assert.equal(segmentSizeAfter(1 << bit), 9000, `bit ${bit}`);
 });
 
-test('loss delays but does not break; silence fails after 60 s', () => {
+test('a connection survives 20% packet loss but fails after 60 s without heartbeats', () => {
   const network = new Network();
   const a = network.addNode(NAME_A);
   const b = network.addNode(NAME_B);
@@ -104,7 +105,10 @@ test('loss delays but does not break; silence fails after 60 s', () => {
   assert.equal(network.capture(a, arp(MAC_A))[0] !== 0, true);
 });
 
-/** TCP-like: a large DF frame every 20 ms, as small as the last ICMP asks for. */
+/**
+ * Simulates a bulk TCP sender that sends a large DF frame every 20 ms and obeys ICMP Fragmentation
+ * Needed errors. Returns the longest gap in delivery, in milliseconds.
+ */
 function bulk({ network, a, b }: Pair, forMs: number): number {
   let size = 1414;
   let silentMs = 0;
@@ -122,7 +126,7 @@ function bulk({ network, a, b }: Pair, forMs: number): number {
   return longestMs;
 }
 
-test('a path that narrows is followed, with and without ICMP, and widened again', () => {
+test('PMTU discovery detects a decrease with or without ICMP, and a later increase', () => {
   const here = pair('nacl');
   const { network, a, aId } = here;
   greet(here);
@@ -144,26 +148,26 @@ test('a path that narrows is followed, with and without ICMP, and widened again'
   assert.equal(a.attributes.get(aId)?.['mtu'], 1414);
 });
 
-test('an idle path is left alone, a busy one is tested every second', () => {
+test('sends no PMTU probes on an idle path and one per second on a busy path', () => {
   const here = pair('nacl');
   greet(here);
   const { network, a } = here;
-  const tests = () =>
+  const probeCount = () =>
     a.datagrams.sent.filter(({ df, bytes }) => df && bytes.length === 1472).length;
   bulk(here, 3_500);
   network.run(10_000);
-  const before = tests();
+  const before = probeCount();
   network.run(60_000);
-  assert.equal(tests(), before);
+  assert.equal(probeCount(), before);
   for (let i = 0; i < 100; i++) {
     network.capture(a, ...Array.from({ length: 10 }, () => udp(100, true)));
     network.run(100);
   }
-  const added = tests() - before;
+  const added = probeCount() - before;
   assert.ok(added >= 9 && added <= 10, `${added} tests in 10 s`);
 });
 
-test('the paths to idle neighbours wake a router up together', () => {
+test('PMTU timers for idle neighbours are coalesced into one wake-up per second', () => {
   const network = new Network();
   const hub = network.addNode(1);
   for (let name = 2; name < 32; name++) {
@@ -179,7 +183,7 @@ test('the paths to idle neighbours wake a router up together', () => {
   assert.ok(wakeUps.size <= 11, `${wakeUps.size} times in 10 s`);
 });
 
-test('loss alone does not narrow the path for good', () => {
+test('packet loss alone does not permanently lower the path MTU', () => {
   const here = pair('nacl');
   greet(here);
   here.network.underlay.loss = 0.2;

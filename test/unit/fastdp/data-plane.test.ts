@@ -1,4 +1,4 @@
-/** Whole data planes against each other over a simulated underlay. */
+/** Tests complete data planes connected by a simulated underlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../core/ip.js';
@@ -16,7 +16,7 @@ import {
   udp,
 } from '../../sim/world/two-planes.js';
 
-test('a connection gets established and knows its MTU within half a second', () => {
+test('a connection is established and discovers its MTU within 500 ms', () => {
   for (const [cipher, attributes] of [
     ['none', { mtu: 1438 }],
     ['nacl', { encrypted: true, mtu: 1414 }],
@@ -30,7 +30,7 @@ test('a connection gets established and knows its MTU within half a second', () 
   }
 });
 
-test('frames pass both ways and are learnt', () => {
+test('forwards frames in both directions and learns their source MACs', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     const { network, a, b } = here;
@@ -49,7 +49,7 @@ test('frames pass both ways and are learnt', () => {
   }
 });
 
-test('frames between local workloads and to the spanning tree stay here', () => {
+test('does not forward frames between local workloads or spanning tree BPDUs', () => {
   const here = pair('nacl');
   const { network, a, b } = here;
   greet(here);
@@ -63,7 +63,7 @@ test('frames between local workloads and to the spanning tree stay here', () => 
   assert.equal(network.drops(a)['spanning-tree'], 1);
 });
 
-test('two hosts that use one address hear each other, but not themselves', () => {
+test("two hosts that share a MAC address receive each other's frames, but not their own", () => {
   const { network, a, b } = pair('none');
   const GROUP = 0x0100_5e00_0012;
   const fromA = udp(60, false, MAC_A, GROUP);
@@ -71,7 +71,7 @@ test('two hosts that use one address hear each other, but not themselves', () =>
   for (let second = 0; second < 5; second++) {
     network.capture(a, fromA);
     network.run(5);
-    // What a port in hairpin mode sends back.
+    // Simulate a bridge port in hairpin mode that reflects the frame.
     network.capture(b, fromA);
     network.run(5);
     assert.deepEqual([a.tap.frames, b.tap.frames], [[], [fromA]]);
@@ -84,12 +84,12 @@ test('two hosts that use one address hear each other, but not themselves', () =>
   assert.equal(network.drops(b)['mac-reflected'], 5);
 });
 
-test('a broadcast ends where the bridges of two hosts also share a cable', () => {
+test('a broadcast does not loop when the bridges of two hosts are also linked directly', () => {
   const { network, a, b } = pair('none');
-  const question = arp(MAC_A);
-  const padded = Uint8Array.from({ length: 60 }, (_, i) => question[i] ?? 0);
-  network.capture(a, question);
-  // The cable is faster than we are.
+  const request = arp(MAC_A);
+  const padded = Uint8Array.from({ length: 60 }, (_, i) => request[i] ?? 0);
+  network.capture(a, request);
+  // The direct link delivers the frame before the overlay does.
   network.capture(b, padded);
   const written = new Map([a, b].map((node) => [node, 0]));
   for (let ms = 0; ms < 100; ms++) {
@@ -104,7 +104,7 @@ test('a broadcast ends where the bridges of two hosts also share a cable', () =>
   assert.deepEqual([...written.values()], [1, 1]);
 });
 
-test('frames to invented addresses go to all neighbours at a limited rate', () => {
+test('rate-limits the flooding of unknown unicast frames', () => {
   const here = pair('none');
   const { network, a, b } = here;
   greet(here);
@@ -112,12 +112,12 @@ test('frames to invented addresses go to all neighbours at a limited rate', () =
   const one = udp(100, true, MAC_A, MAC_C);
   for (let round = 0; round < 12; round++) network.capture(a, ...new Array(1000).fill(one));
   assert.equal(network.drops(a)['unknown-flood'], 2000);
-  // Others, and known addresses, go on.
+  // Frames to known MACs and frames from other senders are not affected.
   assert.deepEqual(network.capture(a, udp(100, true, MAC_A, MAC_B)), [0]);
   assert.deepEqual(network.capture(a, udp(100, true, MAC_C, MAC_A + 100)), [0]);
 });
 
-test('a relay passes frames on and returns ICMP from its narrow side', () => {
+test('a relay forwards frames and returns an ICMP error when the next hop has a smaller MTU', () => {
   const network = new Network();
   const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name)) as [
     Node,
@@ -147,7 +147,7 @@ test('a relay passes frames on and returns ICMP from its narrow side', () => {
   network.run(5);
   assert.deepEqual(c.tap.frames[1], udp(1200, true, MAC_A, MAC_C));
   assert.equal(b.tap.frames.length, 2, 'a relayed unicast is not injected');
-  // So the mesh can give a and c a connection of their own.
+  // Hosts a and c report each other as active, so that the mesh can connect them directly.
   assert.deepEqual(
     [a, b, c].map(({ active }) => [...active]),
     [[NAME_C], [], [NAME_A]],
@@ -161,7 +161,7 @@ test('a relay passes frames on and returns ICMP from its narrow side', () => {
   assert.equal(network.drops(b)['too-big-answered'], 1);
 });
 
-test('a broadcast arrives exactly once everywhere, also over detours', () => {
+test('a broadcast reaches every host exactly once in full-mesh, ring and chain topologies', () => {
   const shapes: [number, number][][] = [
     [
       [0, 1],
@@ -205,11 +205,11 @@ test('a broadcast arrives exactly once everywhere, also over detours', () => {
   }
 });
 
-test('frames are never sent back to where they came from', () => {
+test('never forwards a frame back to the neighbour that sent it', () => {
   const here = pair('none');
   const { network, a, b } = here;
   greet(here);
-  // Routers that disagree: b believes a leads to c.
+  // The routing tables are inconsistent: a routes to c through b, and b routes to c through a.
   const peers = new Set([a.name, b.name, NAME_C]) as never;
   b.plane.setForwarding({
     peers,
@@ -228,7 +228,7 @@ test('frames are never sent back to where they came from', () => {
   assert.equal(a.tap.frames.length, 0);
 });
 
-test('the inbound end sends only once it knows the address, and follows a moving one', () => {
+test("the accepting side waits to learn the peer's UDP address, and tracks NAT rebinding", () => {
   const network = new Network();
   const a = network.addNode(NAME_A);
   const b = network.addNode(NAME_B);
@@ -244,12 +244,12 @@ test('the inbound end sends only once it knows the address, and follows a moving
   assert.equal(b.datagrams.sent.at(-1)?.way.remote.port, 40_000);
   assert.equal(b.datagrams.sent.at(-1)?.way.source?.ip, b.ip);
   network.underlay.translate = (ip, port) => (ip === a.ip ? { ip, port: 50_000 } : { ip, port });
-  // Nothing flows, so the next question comes late.
+  // The link is idle, so the next probe is sent only after a long interval.
   network.run(26_000);
   assert.equal(b.datagrams.sent.at(-1)?.way.remote.port, 50_000);
 });
 
-test('what strangers send is counted and harmless', () => {
+test('drops and counts spoofed, replayed and malformed datagrams without disrupting the connection', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     const { network, a, b } = here;
@@ -263,7 +263,8 @@ test('what strangers send is counted and harmless', () => {
     network.inject(b, genuine.slice(0, 5), a.ip);
     network.inject(b, new Uint8Array(40), a.ip);
     const forged = genuine.slice();
-    // A number not used yet: AES-256-GCM checks that first.
+    // Use a fresh counter value, because the AES-256-GCM path checks for replays before it
+    // authenticates.
     forged[13] = (forged[13] as number) ^ 1;
     if (cipher !== 'none') network.inject(b, forged, a.ip);
     network.inject(b, genuine.slice(0, cipher === 'none' ? 19 : 29), a.ip);
@@ -275,7 +276,10 @@ test('what strangers send is counted and harmless', () => {
     assert.deepEqual(b.tap.frames.at(-1), udp(101, true));
   }
 });
-/** The refused probe that makes the system tell its MTU is counted as well. */
+/**
+ * Expected drop counters. `send-too-big` counts the oversized probe that makes the kernel report
+ * its path MTU.
+ */
 const expectedPlain = {
   'send-too-big': 1,
   'unknown-sender': 1,
@@ -291,7 +295,7 @@ const expectedSealed = {
   replayed: 1,
 };
 
-test('a flood of path tests is answered sparingly', () => {
+test('rate-limits replies to a flood of PMTU probes', () => {
   const { network, a, b } = pair('none');
   const before = b.plane.status(network.nowMs).drops['test-flood'];
   const heartbeat = a.datagrams.sent[0]?.bytes as Uint8Array;
@@ -303,7 +307,7 @@ test('a flood of path tests is answered sparingly', () => {
   assert.ok((network.drops(b)['test-flood'] as number) >= 400);
 });
 
-test('errors of sending other than size do not end the connection', () => {
+test('a send error such as ECONNREFUSED does not close the connection', () => {
   const { network, a, b, aId } = pair('nacl');
   const send = a.datagrams.onFlush;
   a.datagrams.onFlush = ({ connId }) => ({ connId, errno: 111, pathMtuBytes: 0 });
@@ -316,7 +320,7 @@ test('errors of sending other than size do not end the connection', () => {
   assert.equal(a.failed.has(aId), false);
 });
 
-test('stopping wipes the key, forgets waiting frames and ignores the peer', () => {
+test('stopping a connection discards queued frames and drops further datagrams from the peer', () => {
   const { network, a, b, aId, bId } = pair('nacl');
   const frame = arp(MAC_A);
   a.plane.handleFrame(frame, 0, frame.length, network.nowMs);
@@ -336,7 +340,7 @@ test('stopping wipes the key, forgets waiting frames and ignores the peer', () =
   assert.deepEqual(b.plane.status(network.nowMs).traffic, []);
 });
 
-test('a newer connection to the same peer takes over', () => {
+test('a newer connection to the same peer replaces the old one', () => {
   const { network, a, b, aId, bId } = pair('none');
   const [a2, b2] = network.connect(a, b, KEY);
   network.run(400);
@@ -348,7 +352,7 @@ test('a newer connection to the same peer takes over', () => {
   assert.equal(b.tap.frames.length, 1);
 });
 
-test('without a socket for its family a connection fails by event, odd calls are ignored', () => {
+test('a connection fails with `no-udp-socket` if there is no socket for its address family', () => {
   const network = new Network();
   const a = network.addNode(NAME_A);
   a.datagrams.families = [4];
@@ -373,7 +377,7 @@ test('without a socket for its family a connection fails by event, odd calls are
   assert.equal(a.plane.nextTimeout(), null);
 });
 
-test('a TAP that refuses is counted', () => {
+test('counts frames that the TAP device rejects', () => {
   const here = pair('none');
   here.b.tap.refuses = true;
   here.network.capture(here.a, arp(MAC_A));

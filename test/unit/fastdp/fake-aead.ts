@@ -1,14 +1,19 @@
-/** A cipher that tests look into. */
+/** An AEAD wrapper that lets tests inspect the use of keys and nonces. */
 import { toHex } from '../../../core/bytes.js';
 import type { AeadFactory } from '../../../core/crypto/datagram-ciphers.js';
 
-/** What was made of keys and not given back, and under which nonces was sealed. */
+/**
+ * Wraps an AEAD factory to record every nonce used and to count the cipher contexts not yet
+ * destroyed.
+ */
 export class RecordingAead implements AeadFactory {
   readonly library = 'recording';
   readonly #inner: AeadFactory;
-  /** key ‖ salt ‖ counter of every sealing, in hex. */
+  /** The key, salt and counter of every seal operation, concatenated in hex. */
   readonly nonces: string[] = [];
-  /** Arrays that were handed over, to look at after the caller wiped them. */
+  /**
+   * The key and salt buffers passed in, kept so that tests can check that the caller wiped them.
+   */
   readonly secrets: Uint8Array[] = [];
   alive = 0;
 

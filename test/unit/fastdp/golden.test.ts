@@ -1,6 +1,7 @@
 /**
- * What data planes do, frame by frame, against the transcripts in `test/golden/fastdp/`: every
- * datagram, frame for the bridge, message for the other end and counter, with its time.
+ * Compares data plane behaviour with the golden transcripts in `test/golden/fastdp/`. The
+ * transcripts record every datagram, delivered frame and control message with a timestamp, followed
+ * by the counters.
  */
 import { test } from 'node:test';
 import { concatBytes } from '../../../core/bytes.js';
@@ -38,7 +39,7 @@ import { largeFrame } from './io/offload/frames.js';
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;
 
-/** Counters that are not zero, in one line. */
+/** Formats the node's non-zero counters, MAC table and per-link statistics for a transcript. */
 function countersOf(network: Network, node: Node): string {
   const status = node.plane.status(network.nowMs);
   const { drops, macs, traffic, links, contestedMacs, streams, ...counts } = status;
@@ -58,7 +59,7 @@ const countersOfAll = (network: Network): string[] =>
   network.nodes.map((node, i) => `${'abcdefgh'[i]}: ${countersOf(network, node)}`);
 
 for (const cipher of ALL_CIPHERS) {
-  test(`two hosts meet, talk, find the path narrower, and lose each other: ${cipher}`, () => {
+  test(`matches the golden transcript for connection setup, traffic, a PMTU decrease and a timeout (${cipher})`, () => {
     const here = pair(cipher);
     const { network, a, b, aId } = here;
     greet(here);
@@ -81,7 +82,7 @@ for (const cipher of ALL_CIPHERS) {
 }
 
 for (const cipher of ['none', 'aes-256-gcm'] as const) {
-  test(`a path that does not work at first, and later one way only: ${cipher}`, () => {
+  test(`matches the golden transcript for a path that is blocked at first and later fails in one direction (${cipher})`, () => {
     const network = new Network();
     const [a, b] = [NAME_A, NAME_B].map((name) => network.addNode(name)) as [Node, Node];
     setRoutes(network, [[a, b]]);
@@ -95,13 +96,16 @@ for (const cipher of ['none', 'aes-256-gcm'] as const) {
     network.run(45 * SECOND);
     a.datagrams.onFlush = onFlush;
     network.run(6 * MINUTE);
-    // Without the probes of the round trip, and their answers.
+    // Omit latency probes and their replies from the transcript.
     const lines = network.journal.filter((line) => !/ sends df 1\d\d:| control \d 3 /.test(line));
     assertGolden(`fastdp/one-way-${cipher}`, [...lines, ...countersOfAll(network)]);
   });
 }
 
-/** Payloads of frames, by what is special about them. @param bytes of the IP packet. */
+/**
+ * Frame builders, keyed by a description of the packet. Each builder takes the size of the IP
+ * packet in bytes.
+ */
 const PACKETS: Record<string, (bytes: number) => Uint8Array> = {
   IPv4: (bytes) => ethernet(0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: false })),
   'IPv4 DF': (bytes) => ethernet(0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true })),
@@ -147,8 +151,11 @@ const PACKETS: Record<string, (bytes: number) => Uint8Array> = {
 };
 const OPTIONS = [7, 3, 4, 0x94, 4, 0, 0, 1, 1, 1, 0, 0];
 
-/** Changes of an IPv4 packet of 100 bytes with options; at which bytes, to what. */
-const ODDITIES: Record<string, readonly [at: number, value: number][]> = {
+/**
+ * Edge cases for the header of an IPv4 packet with options, as lists of frame offsets and byte
+ * values to write.
+ */
+const HEADER_EDGE_CASES: Record<string, readonly [at: number, value: number][]> = {
   'header of 16 bytes': [[14, 0x44]],
   'header longer than the packet': [
     [14, 0x4f],
@@ -191,7 +198,10 @@ const ODDITIES: Record<string, readonly [at: number, value: number][]> = {
   'to a group': [[30, 239]],
 };
 
-/** What becomes of one frame: the result, what the other end writes, and the answer. */
+/**
+ * Sends one frame and formats the outcome: the drop reason, the frames delivered to the peer, and
+ * any ICMP error returned.
+ */
 function outcome({ network, a, b }: Pair, frame: Uint8Array): string {
   a.tap.frames.length = 0;
   b.tap.frames.length = 0;
@@ -206,7 +216,7 @@ function outcome({ network, a, b }: Pair, frame: Uint8Array): string {
 
 for (const dropsFragments of [false, true]) {
   const way = dropsFragments ? 'no-fragments' : 'fragments';
-  test(`frames of every kind and size, on a way that ${dropsFragments ? 'drops' : 'takes'} fragments`, () => {
+  test(`matches the golden transcript for all frame types and sizes on a path that ${dropsFragments ? 'drops' : 'passes'} fragments`, () => {
     const here = pair('none', (network) => {
       network.underlay.dropsFragments = dropsFragments;
     });
@@ -223,7 +233,7 @@ for (const dropsFragments of [false, true]) {
       [1500, true],
       [1500, false],
     ] as const) {
-      for (const [name, changes] of Object.entries(ODDITIES)) {
+      for (const [name, changes] of Object.entries(HEADER_EDGE_CASES)) {
         const packet = ipv4Packet({ payloadBytes, df, options: OPTIONS });
         const frame = ethernet(0x0800, packet);
         for (const [at, value] of changes) frame[at] = value;
@@ -240,7 +250,7 @@ for (const dropsFragments of [false, true]) {
   });
 }
 
-test('datagrams with records of every kind', () => {
+test('matches the golden transcript for valid, misaddressed and truncated received datagrams', () => {
   const network = new Network();
   const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name)) as [
     ...[Node, Node, Node],
@@ -252,15 +262,15 @@ test('datagrams with records of every kind', () => {
   network.connect(a, b, null);
   network.connect(b, c, null);
   network.run(400);
-  const stranger = 0x8200_0000_0009;
+  const unknownPeer = 0x8200_0000_0009;
   const good = udp(60, true, MAC_C + 1, MAC_B);
   const special = new Uint8Array(22);
   const records: [string, number, number, Uint8Array][] = [
     ['for b', NAME_A, NAME_B, good],
     ['for b again', NAME_A, NAME_B, good],
     ['for c', NAME_A, NAME_C, good],
-    ['for a stranger', NAME_A, stranger, good],
-    ['from a stranger', stranger, NAME_B, good],
+    ['for a stranger', NAME_A, unknownPeer, good],
+    ['from a stranger', unknownPeer, NAME_B, good],
     ['from c by a', NAME_C, NAME_B, good],
     ['from b', NAME_B, NAME_B, good],
     ['back to a', NAME_C, NAME_A, good],
@@ -302,12 +312,12 @@ test('datagrams with records of every kind', () => {
   assertGolden('fastdp/records', [...lines, ...countersOfAll(network)]);
 });
 
-test('each frame is judged by itself, however much it is like the one before', () => {
+test('the flow cache never applies a cached decision to a frame with different headers', () => {
   const lines: string[] = [];
   const here = pair('none');
   greet(here);
   const { network, a, b } = here;
-  // Gets what is for nobody in particular.
+  // A third host receives flooded frames, which makes flooding visible in the transcript.
   const c = network.addNode(NAME_C);
   setRoutes(network, [
     [a, b],
@@ -316,7 +326,7 @@ test('each frame is judged by itself, however much it is like the one before', (
   network.connect(a, c, null);
   network.run(400);
   const frame = udp(60, true);
-  const say = (what: string, act: () => void): void => {
+  const recordStep = (what: string, act: () => void): void => {
     network.journal.length = 0;
     const drops = { ...network.drops(a), ...network.drops(b) };
     act();
@@ -326,7 +336,10 @@ test('each frame is judged by itself, however much it is like the one before', (
     const steps = network.journal.filter((line) => !line.includes('control')).map(stepOf);
     lines.push(`${what}: ${dropped.join()} | ${steps.join(' | ')}`);
   };
-  /** Two records in one datagram, the second one with a changed byte. */
+  /**
+   * Delivers the same record twice in separate datagrams, with the byte at offset `at` changed in
+   * the second.
+   */
   const receive = (at: number, ip = a.ip, waitMs = 0): void => {
     const record = new Uint8Array(14 + frame.length);
     writeRecordHeader(record, 0, a.name, b.name, frame.length);
@@ -340,20 +353,20 @@ test('each frame is judged by itself, however much it is like the one before', (
     network.inject(b, concatBytes(sender, changed), ip);
   };
   for (let at = 0; at < 28; at++) {
-    if (at !== 12 && at !== 13) say(`received, byte ${at} changed`, () => receive(at));
+    if (at !== 12 && at !== 13) recordStep(`received, byte ${at} changed`, () => receive(at));
   }
-  say('received twice', () => receive(-1));
-  say('received from another address', () => receive(-1, parseIp('198.51.100.10')));
-  say('received half a second later', () => receive(-1, a.ip, 500));
+  recordStep('received twice', () => receive(-1));
+  recordStep('received from another address', () => receive(-1, parseIp('198.51.100.10')));
+  recordStep('received half a second later', () => receive(-1, a.ip, 500));
   for (let at = 0; at < 14; at++) {
     const changed = frame.slice();
     changed[at] = (changed[at] as number) ^ 0x10;
-    say(`sent, byte ${at} changed`, () =>
+    recordStep(`sent, byte ${at} changed`, () =>
       network.capture(a, frame.slice(), changed, frame.slice()),
     );
   }
-  say('sent, the second too short', () => network.capture(a, frame, frame.subarray(0, 13)));
-  say('sent, the neighbour has left the topology', () => {
+  recordStep('sent, the second too short', () => network.capture(a, frame, frame.subarray(0, 13)));
+  recordStep('sent, the neighbour has left the topology', () => {
     a.plane.handleFrame(frame, 0, frame.length, network.nowMs);
     a.plane.setForwarding({ peers: new Set([b.name]), unicast: new Map(), broadcast: new Map() });
     network.capture(a, frame);
@@ -361,10 +374,10 @@ test('each frame is judged by itself, however much it is like the one before', (
   assertGolden('fastdp/runs', [...lines, ...countersOfAll(network)]);
 });
 
-/** A line of the journal without its time. */
+/** Strips the timestamp from a journal line. */
 const stepOf = (line: string): string => line.slice(line.indexOf(' ') + 1);
 
-test('addresses are learnt, move, are contested and forgotten', () => {
+test('matches the golden transcript for MAC learning, moves, flapping and ageing', () => {
   const network = new Network();
   const nodes = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name));
   const [a, b, c] = nodes as [Node, Node, Node];
@@ -373,7 +386,7 @@ test('addresses are learnt, move, are contested and forgotten', () => {
   for (const [x, y] of links) network.connect(x, y, x === a ? KEY : null);
   network.run(SECOND);
   const lines: string[] = [];
-  const say = (what: string, node: Node, ...frames: readonly Uint8Array[]): void => {
+  const recordStep = (what: string, node: Node, ...frames: readonly Uint8Array[]): void => {
     network.journal.length = 0;
     const reasons = network.capture(node, ...frames).map((reason) => DROP_REASON_NAMES[reason]);
     network.run(10);
@@ -381,39 +394,46 @@ test('addresses are learnt, move, are contested and forgotten', () => {
     lines.push(`${what}: ${reasons.join()} | ${writes.join(' | ')}`);
     for (const one of nodes) lines.push(`  ${countersOf(network, one).split('\n')[1]?.trim()}`);
   };
-  say('a appears', a, arp(MAC_A));
-  say('b answers', b, udp(60, false, MAC_B, MAC_A));
-  say('a to b', a, udp(60, false), udp(60, true), udp(61, true));
-  say('c takes the address of b', c, arp(MAC_B));
-  say('a to it', a, udp(60, false));
+  recordStep('a appears', a, arp(MAC_A));
+  recordStep('b answers', b, udp(60, false, MAC_B, MAC_A));
+  recordStep('a to b', a, udp(60, false), udp(60, true), udp(61, true));
+  recordStep('c takes the address of b', c, arp(MAC_B));
+  recordStep('a to it', a, udp(60, false));
   network.run(3 * SECOND);
-  say('c again', c, arp(MAC_B));
-  say('a to it again', a, udp(60, false));
+  recordStep('c again', c, arp(MAC_B));
+  recordStep('a to it again', a, udp(60, false));
   for (let round = 0; round < 6; round++) {
     network.run(3 * SECOND);
-    say('b', b, udp(60, false, MAC_B, MAC_A));
+    recordStep('b', b, udp(60, false, MAC_B, MAC_A));
     network.run(3 * SECOND);
-    say('c', c, udp(60, false, MAC_B, MAC_A));
+    recordStep('c', c, udp(60, false, MAC_B, MAC_A));
   }
-  say('to the spanning tree', a, ethernet(0x88b5, new Uint8Array(50), MAC_A, 0x0180_c200_0000));
-  say(
+  recordStep(
+    'to the spanning tree',
+    a,
+    ethernet(0x88b5, new Uint8Array(50), MAC_A, 0x0180_c200_0000),
+  );
+  recordStep(
     'to the last address that stays',
     a,
     ethernet(0x88b5, new Uint8Array(50), MAC_A, 0x0180_c200_000f),
   );
-  say('to a group', a, ethernet(0x88b5, new Uint8Array(50), MAC_A, 0x0100_5e00_0001));
+  recordStep('to a group', a, ethernet(0x88b5, new Uint8Array(50), MAC_A, 0x0100_5e00_0001));
   for (let i = 0; i < 6; i++) {
     network.run(2 * MINUTE);
-    if (i < 2) say(`a after ${i}`, a, udp(60, false, MAC_A, MAC_C));
+    if (i < 2) recordStep(`a after ${i}`, a, udp(60, false, MAC_A, MAC_C));
   }
-  say('a again, and nothing for eleven minutes', a, arp(MAC_A));
+  recordStep('a again, and nothing for eleven minutes', a, arp(MAC_A));
   network.run(11 * MINUTE);
   b.plane.forgetPeer(a.name);
   c.plane.forgetPeer(b.name);
   assertGolden('fastdp/addresses', [...lines, ...countersOfAll(network)]);
 });
 
-/** TCP options of a first segment, by where the segment size is in them; 8960 unless stated. */
+/**
+ * TCP option lists for a SYN, with the MSS option in various positions. The MSS is 8,960 unless
+ * stated otherwise.
+ */
 const SIZE_OPTION = [2, 4, 0x23, 0x00];
 const TCP_OPTIONS: Record<string, readonly number[]> = {
   none: [],
@@ -430,7 +450,7 @@ const TCP_OPTIONS: Record<string, readonly number[]> = {
   'behind one of size zero': [3, 0, ...SIZE_OPTION, 0, 0],
 };
 
-test('the segment size in a TCP handshake fits the way, everything else is left alone', () => {
+test('clamps the MSS in a TCP handshake to the path MTU and leaves other segments unchanged', () => {
   const lines: string[] = [];
   for (const cipher of ['none', 'aes-256-gcm'] as const) {
     const here = pair(cipher);
@@ -476,7 +496,7 @@ test('the segment size in a TCP handshake fits the way, everything else is left 
 });
 
 for (const cipher of ALL_CIPHERS) {
-  test(`large TCP frames are cut, sealed and opened in groups: ${cipher}`, () => {
+  test(`TCP GSO frames are segmented, sealed and opened in batches (${cipher})`, () => {
     const here = pair(cipher);
     greet(here);
     const { network, a, b, aId } = here;
@@ -516,7 +536,7 @@ for (const cipher of ALL_CIPHERS) {
   });
 }
 
-test('what the system refuses to send is counted by its reason', () => {
+test('counts send failures by errno', () => {
   const { network, a } = pair('none');
   for (const errno of [1, 11, 12, 13, 101, 105, 111, 113, 9999]) {
     a.datagrams.onFlush = ({ connId }) => ({ connId, errno, pathMtuBytes: 0 });

@@ -1,4 +1,7 @@
-/** A data plane as a lane: its keys, what it carries, and what it tells the first one. */
+/**
+ * Tests a data plane that runs as an additional lane: its keys, the frames it accepts, and the MACs
+ * it reports to the primary data plane.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toHex } from '../../../core/bytes.js';
@@ -14,7 +17,7 @@ import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-plane
 const [A, B, C] = [NAME_A, NAME_B, NAME_C] as PeerName[] as [PeerName, PeerName, PeerName];
 
 for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
-  test(`no two data planes of a connection ever seal with the same key: ${cipher}`, () => {
+  test(`every lane of a connection encrypts with a different key (${cipher})`, () => {
     const keys: string[] = [];
     const watched: AeadFactory = {
       ...aead,
@@ -24,7 +27,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
       },
     };
     for (let lane = 0; lane <= MAX_LANES; lane++) {
-      // Everything else is the same in each: names, connection and session keys.
+      // Only the lane number varies. Peer names, connection UID and session keys are identical.
       const network = new Network();
       const a = network.addNode(A, { lane }, { aead: watched, aegis: watched });
       const b = network.addNode(B, { lane }, { aead: watched, aegis: watched });
@@ -43,13 +46,14 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
       network.run(5);
       assert.equal(b.tap.frames.length, 1, `lane ${lane}`);
     }
-    // Three epochs in two directions, and the first data plane's key for the peer behind the relay.
+    // Each lane has keys for three epochs in two directions. Lane 0 also has a pair key for the
+    // relayed peer.
     assert.equal(keys.length, (MAX_LANES + 1) * 3 * 2 + 1);
     assert.equal(new Set(keys).size, keys.length);
   });
 }
 
-test('a lane refuses NaCl, which has one key for all, and plaintext', () => {
+test('a lane rejects NaCl and unencrypted connections', () => {
   for (const key of [KEY, null]) {
     const network = new Network();
     const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
@@ -60,7 +64,7 @@ test('a lane refuses NaCl, which has one key for all, and plaintext', () => {
   }
 });
 
-test('a lane takes only unicast from its neighbour to this host', () => {
+test('a lane accepts only unicast frames from its neighbour to the local host', () => {
   const network = new Network();
   const [a, b, c] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 }), C];
   const peers = new Set([A, B, c]);
@@ -77,7 +81,7 @@ test('a lane takes only unicast from its neighbour to this host', () => {
   assert.equal(network.drops(b)['not-for-lane'], 2);
 });
 
-test('a blocked lane asks twice a minute, and works when its port is opened', () => {
+test('a blocked lane probes twice a minute and recovers when its port opens', () => {
   const network = new Network();
   const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
   network.underlay.loss = 1;
@@ -97,7 +101,7 @@ function laneMacs() {
   return { table, heard, macs: new LaneMacs(A, table, (each) => heard.push(each)) };
 }
 
-test('a lane follows the table at once, and reports what it hears once a minute', () => {
+test('a lane sees MAC table updates immediately and reports active MACs once a minute', () => {
   const { table, heard, macs } = laneMacs();
   table.learnLocal(MAC_A, 0);
   table.learnRemote(MAC_B, B, 0);
@@ -117,13 +121,13 @@ test('a lane follows the table at once, and reports what it hears once a minute'
   assert.equal(macs.lookup(MAC_B), C);
 });
 
-test('invented addresses cause a limited number of reports', () => {
+test('a flood of spoofed MACs causes at most 1,024 reports from a lane', () => {
   const { heard, macs } = laneMacs();
   for (let index = 0; index < 50_000; index++) macs.learnRemote(MAC_B + index, B, 1_000);
   assert.equal(heard.length, 1024);
 });
 
-test('what lanes hear keeps an address in the table, and only news moves it', () => {
+test('lane reports refresh a MAC table entry, but change its peer only when flagged as a move', () => {
   const network = new Network();
   const { plane } = network.addNode(A);
   plane.setForwarding({ peers: new Set([A, B, C]), unicast: new Map(), broadcast: new Map() });

@@ -1,4 +1,4 @@
-/** Learning, moving, ageing and the bounds of the MAC table. */
+/** Tests MAC learning, moves, ageing and table size limits. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -10,7 +10,7 @@ const LOCAL = 1 as PeerName;
 const P = 2 as PeerName;
 const Q = 3 as PeerName;
 
-test('addresses are learnt, and group and zero addresses are not', () => {
+test('learns unicast MACs but not broadcast, multicast or all-zero addresses', () => {
   const table = new MacTable({ localPeer: LOCAL });
   assert.ok(table.learnLocal(MAC_A, 0));
   table.learnRemote(MAC_B, P, 0);
@@ -23,7 +23,7 @@ test('addresses are learnt, and group and zero addresses are not', () => {
   assert.equal(table.size, 2);
 });
 
-test('a remote address moves with the first frame from elsewhere', () => {
+test('a MAC moves to a remote peer on the first frame from that peer', () => {
   const table = new MacTable({ localPeer: LOCAL });
   table.learnRemote(MAC_A, P, 0);
   table.learnRemote(MAC_A, Q, 1);
@@ -37,7 +37,7 @@ test('a remote address moves with the first frame from elsewhere', () => {
   assert.equal(table.size, 1);
 });
 
-test('an address that two hosts have is told of, one that has moved is not', () => {
+test('reports a MAC that flaps between two hosts, but not one that moves occasionally', () => {
   const table = new MacTable({ localPeer: LOCAL });
   let nowMs = 0;
   const moveOnce = (): void => {
@@ -50,10 +50,10 @@ test('an address that two hosts have is told of, one that has moved is not', () 
   assert.deepEqual(table.contested(nowMs), []);
   moveOnce();
   assert.deepEqual(table.contested(nowMs), [{ mac: MAC_A, peers: [LOCAL, P] }]);
-  // The other one is gone.
+  // The report expires five minutes after the flapping stops.
   nowMs += 5 * 60_000 + 1;
   assert.deepEqual(table.contested(nowMs), []);
-  // Now and then, as when a virtual machine moves to and fro.
+  // Move the MAC every two minutes, like a VM that migrates back and forth.
   for (let i = 0; i < 20; i++) {
     nowMs += 2 * 60_000;
     moveOnce();
@@ -61,14 +61,14 @@ test('an address that two hosts have is told of, one that has moved is not', () 
   assert.deepEqual(table.contested(nowMs), []);
 });
 
-test('the address of a virtual router may move as often as it likes', () => {
+test('a VRRP virtual MAC is never reported as flapping', () => {
   const table = new MacTable({ localPeer: LOCAL });
   for (let i = 0; i < 20; i++) table.learnRemote(0x5e_0001_34, i % 2 === 0 ? P : Q, i);
   assert.equal(table.moves, 19);
   assert.deepEqual(table.contested(20), []);
 });
 
-test('our bridge takes an address over once its peer is silent, not from a reflection', () => {
+test('a remote MAC becomes local only after its peer goes silent, not because of a reflected frame', () => {
   const table = new MacTable({ localPeer: LOCAL });
   table.learnRemote(MAC_A, P, 0);
   for (let ms = 0; ms < 10_000; ms += 500) {
@@ -83,7 +83,7 @@ test('our bridge takes an address over once its peer is silent, not from a refle
   assert.equal(table.moves, 1);
 });
 
-test('entries leave ten minutes after their last refresh', () => {
+test('MAC entries expire ten minutes after their last refresh', () => {
   const table = new MacTable({ localPeer: LOCAL });
   assert.equal(table.nextTimeout(), null);
   table.learnRemote(MAC_A, P, 0);
@@ -107,7 +107,7 @@ test('entries leave ten minutes after their last refresh', () => {
   assert.equal(table.nextTimeout(), null);
 });
 
-test('a peer that makes up addresses only loses its own', () => {
+test('a peer that floods spoofed MACs evicts only its own entries', () => {
   const table = new MacTable({ localPeer: LOCAL, maxMacs: 40, maxMacsPerPeer: 10 });
   table.learnRemote(MAC_A, P, 0);
   table.learnLocal(MAC_B, 0);
@@ -119,7 +119,7 @@ test('a peer that makes up addresses only loses its own', () => {
   assert.equal(table.lookup(0x0600_0000_0000 + 989), -1);
 });
 
-test('too many new addresses of one peer are not learnt, and nobody else notices', () => {
+test('rate-limits MAC learning per peer without affecting other peers', () => {
   const table = new MacTable({ localPeer: LOCAL });
   for (let i = 1; i <= 5000; i++) assert.ok(table.learnLocal(i, 0), 'the frame passes');
   assert.equal(table.size, 2048);
@@ -134,7 +134,7 @@ test('too many new addresses of one peer are not learnt, and nobody else notices
   assert.equal(table.lookup(5001), LOCAL);
 });
 
-test('when all is full the largest peer gives way', () => {
+test('a full MAC table evicts from the peer with the most entries', () => {
   const table = new MacTable({ localPeer: LOCAL, maxMacs: 4, maxMacsPerPeer: 3 });
   for (let i = 1; i <= 3; i++) table.learnRemote(i * 16, P, i);
   table.learnRemote(MAC_A, Q, 4);
@@ -144,7 +144,7 @@ test('when all is full the largest peer gives way', () => {
   assert.equal(table.lookup(MAC_A), Q);
 });
 
-test('any history keeps the bounds and the two indexes in step', () => {
+test('the MAC table stays consistent and within its limits for any sequence of operations', () => {
   const step = fc.record({
     mac: fc.integer({ min: 1, max: 12 }),
     peer: fc.integer({ min: 1, max: 4 }),

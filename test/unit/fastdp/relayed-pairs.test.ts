@@ -1,4 +1,4 @@
-/** The limits of what is kept for peers behind relays. */
+/** Tests the limits on the keys and queued frames kept for relayed peers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
@@ -30,7 +30,7 @@ const keyOf = (index: number) => {
   };
 };
 
-test('there are keys for 1,024 peers; the one unused for longest is wiped for the next', () => {
+test('keeps pair keys for 1,024 peers and wipes the least recently used key when full', () => {
   const { pairs, recording } = make();
   for (let i = 0; i < 1024; i++) pairs.install(peer(i), keyOf(i), i);
   assert.notEqual(pairs.toSeal(peer(0), 2_000), null);
@@ -40,7 +40,7 @@ test('there are keys for 1,024 peers; the one unused for longest is wiped for th
   assert.equal(pairs.toSeal(peer(1), 2_000), null);
 });
 
-test('1,024 frames wait in all, and those that nobody takes are counted after 3 s', () => {
+test('queues at most 1,024 frames awaiting a pair key and drops them after 3 s', () => {
   const { pairs, wanted, counters } = make();
   const results = Array.from({ length: 1100 }, (_, i) => {
     const name = peer(i % 20);
@@ -56,7 +56,7 @@ test('1,024 frames wait in all, and those that nobody takes are counted after 3 
   assert.equal(pairs.takeWaiting(peer(1)).length, 0);
 });
 
-test('names that somebody made up cause ten questions a second at most', () => {
+test('frames from spoofed peer names trigger at most ten key requests per second', () => {
   const { pairs, wanted } = make();
   const sealed = new Uint8Array(100);
   for (let i = 0; i < 10_000; i++) {

@@ -1,6 +1,6 @@
 /**
- * Frames between two hosts that only a third one connects. Nothing is encrypted from neighbour to
- * neighbour here, so whatever is sent can be searched as a relay sees it.
+ * Tests end-to-end encryption between two hosts that are connected only through a relay. Hop-by-hop
+ * encryption is disabled, so the captured datagrams show exactly what the relay can see.
  *
  *   workload a ── [a] ── [relay] ── [b] ── [c]
  *                                    └── workload b
@@ -24,21 +24,21 @@ interface Chain {
   readonly relay: Node;
   readonly b: Node;
   readonly c: Node;
-  /** How often each end asked for a key. */
-  readonly asked: Map<Node, number>;
+  /** Number of key requests made by each node. */
+  readonly keyRequests: Map<Node, number>;
 }
 
-interface Choices {
-  /** MTU of the underlay between relay and b. */
+interface ChainOptions {
+  /** Underlay MTU between the relay and host b. */
   readonly farMtu?: number;
-  /** False: the ends know no keys, as originals don't. */
+  /** Whether the hosts support end-to-end encryption. Legacy peers do not. */
   readonly seals?: boolean;
-  /** False: no exchange of keys comes to an end. */
+  /** Whether key exchanges complete. */
   readonly agrees?: boolean;
 }
 
-/** Both MAC addresses are known at both ends; there is no key yet. */
-function chain({ farMtu = 1500, seals = true, agrees = true }: Choices = {}): Chain {
+/** Builds the chain of hosts. Both ends have learnt both MAC addresses but have no pair key yet. */
+function chain({ farMtu = 1500, seals = true, agrees = true }: ChainOptions = {}): Chain {
   const network = new Network();
   const names = [NAME_A, NAME_B, NAME_C, NAME_C + 1];
   const [a, b, relay, c] = names.map((name) => network.addNode(name)) as [Node, Node, Node, Node];
@@ -51,13 +51,13 @@ function chain({ farMtu = 1500, seals = true, agrees = true }: Choices = {}): Ch
     ],
     seals ? network.nodes : [],
   );
-  const asked = new Map<Node, number>();
+  const keyRequests = new Map<Node, number>();
   let epoch = 254;
   let agreedMs = 0;
   network.onPairWanted = (node, peer) => {
-    asked.set(node, (asked.get(node) ?? 0) + 1);
+    keyRequests.set(node, (keyRequests.get(node) ?? 0) + 1);
     const other = network.nodes.find(({ name }) => name === peer) as Node;
-    // If both ask at once, one exchange serves both.
+    // If both ends request a key at the same time, a single exchange serves both.
     if (!agrees || network.nowMs - agreedMs < 5) return;
     agreedMs = network.nowMs;
     epoch = (epoch + 1) & 0xff;
@@ -76,7 +76,7 @@ function chain({ farMtu = 1500, seals = true, agrees = true }: Choices = {}): Ch
   network.capture(b, arp(MAC_B));
   network.run(5);
   for (const node of network.nodes) node.tap.frames.length = 0;
-  return { network, a, relay, b, c, asked };
+  return { network, a, relay, b, c, keyRequests };
 }
 
 function marked(source = MAC_A, destination = MAC_B): Uint8Array {
@@ -88,13 +88,13 @@ function marked(source = MAC_A, destination = MAC_B): Uint8Array {
 const sentBy = (...nodes: readonly Node[]): Buffer =>
   Buffer.from(concatBytes(...nodes.flatMap((node) => node.datagrams.sent.map((d) => d.bytes))));
 
-/** Sealed frames that a node has sent, without the records around them. */
+/** Returns the end-to-end encrypted frames that a node has sent, without their record headers. */
 const sealedBy = (node: Node): Uint8Array[] =>
   node.datagrams.sent
     .map(({ bytes }) => bytes.subarray(20))
     .filter((frame) => ((frame[12] ?? 0) << 8) + (frame[13] ?? 0) === SEALED_TYPE);
 
-test('a relay finds nothing of what two workloads send', () => {
+test('a relay cannot read the traffic between two workloads', () => {
   const { network, a, relay, b } = chain();
   for (let i = 0; i < 20; i++) {
     network.capture(a, marked());
@@ -108,7 +108,7 @@ test('a relay finds nothing of what two workloads send', () => {
   assert.equal(sentBy(a, relay, b).indexOf(MARKER), -1);
 });
 
-test('between hosts without keys it finds all of it', () => {
+test('a relay can read the traffic between hosts that lack end-to-end encryption', () => {
   const { network, a, relay, b } = chain({ seals: false });
   network.capture(a, marked());
   network.run(10);
@@ -116,8 +116,8 @@ test('between hosts without keys it finds all of it', () => {
   assert.notEqual(sentBy(relay).indexOf(MARKER), -1);
 });
 
-test('without an answer 64 frames wait for three seconds, and none leaves', () => {
-  const { network, a, relay, b, asked } = chain({ agrees: false });
+test('without a pair key, up to 64 frames are queued for 3 s and none is sent in plaintext', () => {
+  const { network, a, relay, b, keyRequests } = chain({ agrees: false });
   const before = a.datagrams.sent.length;
   network.capture(a, ...new Array(70).fill(marked()));
   assert.equal(network.drops(a)['no-pair-key'], 6);
@@ -125,29 +125,29 @@ test('without an answer 64 frames wait for three seconds, and none leaves', () =
   assert.equal(network.drops(a)['no-pair-key'], 6);
   network.run(1);
   assert.equal(network.drops(a)['no-pair-key'], 70);
-  assert.equal(asked.get(a), 1);
+  assert.equal(keyRequests.get(a), 1);
   network.capture(a, marked());
-  assert.equal(asked.get(a), 2, 'asked again with the next frame');
+  assert.equal(keyRequests.get(a), 2, 'asked again with the next frame');
   network.run(10_000);
   assert.equal(b.tap.frames.length, 0);
   assert.equal(sentBy(a, relay).indexOf(MARKER), -1);
   assert.ok(a.datagrams.sent.length > before, 'heartbeats and probes go on');
 });
 
-test('frames that waited leave in their order once there is a key', () => {
+test('queued frames are sent in order once the pair key is installed', () => {
   const { network, a, b } = chain();
   const frames = Array.from({ length: 64 }, (_, i) => udp(100 + i, true));
   assert.deepEqual(network.capture(a, ...frames), new Array(64).fill(0));
   network.run(10);
   assert.deepEqual(b.tap.frames, frames);
-  // Also at the end that did not ask.
+  // The responder can now send too.
   network.capture(b, marked(MAC_B, MAC_A));
   network.run(5);
   assert.deepEqual(a.tap.frames, [marked(MAC_B, MAC_A)]);
 });
 
-test('keys change every three minutes while frames flow, at the lower name, and lose none', () => {
-  const { network, a, b, asked } = chain();
+test('the peer with the lower name rotates the pair key every three minutes without losing frames', () => {
+  const { network, a, b, keyRequests } = chain();
   const epochs = new Set<number>();
   for (let second = 0; second < 10 * 60; second++) {
     network.capture(a, marked());
@@ -159,37 +159,37 @@ test('keys change every three minutes while frames flow, at the lower name, and 
   assert.equal(a.tap.frames.length, 600);
   assert.equal(b.tap.frames.length, 600);
   assert.deepEqual([...epochs], [255, 0, 1, 2]);
-  assert.deepEqual([asked.get(a), asked.get(b)], [4, 1]);
+  assert.deepEqual([keyRequests.get(a), keyRequests.get(b)], [4, 1]);
 });
 
-test('a key is wiped after five silent minutes', () => {
-  const { network, a, asked } = chain();
+test('a pair key is wiped after five idle minutes', () => {
+  const { network, a, keyRequests } = chain();
   network.capture(a, marked());
   network.run(PAIR_KEY_MS - MINUTE);
   network.capture(a, marked());
-  assert.equal(asked.get(a), 1);
+  assert.equal(keyRequests.get(a), 1);
   network.run(5 * MINUTE + 30_000);
   network.capture(a, marked());
   network.run(10);
-  assert.equal(asked.get(a), 2);
+  assert.equal(keyRequests.get(a), 2);
   assert.equal(network.drops(a)['no-pair-key'], undefined);
 });
 
-test('an end that has lost its keys gets new ones with the next frame', () => {
-  const { network, a, b, asked } = chain();
+test('a peer that lost its pair key requests a new one when the next frame arrives', () => {
+  const { network, a, b, keyRequests } = chain();
   network.capture(a, marked());
   network.run(1_000);
   b.plane.forgetPeer(a.name);
   network.capture(a, marked());
   network.run(10);
-  assert.deepEqual([asked.get(a), asked.get(b)], [1, 1]);
+  assert.deepEqual([keyRequests.get(a), keyRequests.get(b)], [1, 1]);
   assert.equal(network.drops(b)['epoch-unknown'], 1);
   network.capture(a, marked());
   network.run(10);
   assert.equal(b.tap.frames.length, 2);
 });
 
-test('a relay can neither repeat nor change a frame, nor have a key replaced by an old ask', () => {
+test('a relay cannot replay or modify a frame, or replace a key by replaying a key request', () => {
   const { network, a, relay, b } = chain();
   network.capture(a, marked());
   network.run(10);
@@ -201,7 +201,7 @@ test('a relay can neither repeat nor change a frame, nor have a key replaced by 
   network.inject(b, bytes, relay.ip);
   assert.equal(network.drops(b)['replayed'], 1);
   const changed = bytes.slice();
-  // A counter that was not used, and a bit of the text.
+  // Use a fresh counter value and flip one ciphertext bit.
   changed[20 + 19] = 99;
   changed[100] = (changed[100] as number) ^ 1;
   network.inject(b, changed, relay.ip);
@@ -215,7 +215,7 @@ test('a relay can neither repeat nor change a frame, nor have a key replaced by 
   assert.equal(a.tap.frames.length, 1);
 });
 
-test('a frame whose workload has moved away goes to no other host', () => {
+test('a relayed frame for an unknown MAC is not flooded to other hosts after decryption', () => {
   const { network, a, b, c } = chain();
   b.plane.forgetPeer(b.name);
   network.capture(a, marked());
@@ -224,7 +224,7 @@ test('a frame whose workload has moved away goes to no other host', () => {
   assert.deepEqual(c.tap.frames, []);
 });
 
-test('a full packet at the default MTU fits an ordinary underlay whole', () => {
+test('a relayed packet at the default MTU fits a 1,500-byte underlay without fragmentation', () => {
   const { network, a, relay, b } = chain();
   const full = udp(1376, true);
   network.capture(a, full);
@@ -234,9 +234,9 @@ test('a full packet at the default MTU fits an ordinary underlay whole', () => {
   assert.ok(largest + 28 <= 1500, `${largest}`);
 });
 
-test('what does not fit is answered, fragmented or clamped by the sender', () => {
+test('the sender handles oversized relayed packets with ICMP errors, fragmentation or MSS clamping', () => {
   const { network, a, b } = chain();
-  // Not encrypted from neighbour to neighbour: 1,438 − 36.
+  // The unencrypted link MTU of 1,438, minus 36 bytes of end-to-end overhead.
   const mtu = 1402;
   network.capture(a, udp(mtu, true));
   network.run(10);
@@ -261,13 +261,13 @@ test('what does not fit is answered, fragmented or clamped by the sender', () =>
   assert.equal(((clamped[56] as number) << 8) + (clamped[57] as number), mtu - 40);
 });
 
-test('a large frame of segmentation offload is left to be cut, so each segment is sealed', () => {
+test('a relayed GSO frame falls back to software segmentation so that each segment is encrypted', () => {
   const { network, a } = chain();
   const shape = { ipv6: false, payload: new Uint8Array(20_000), segmentBytes: 1200 };
   assert.equal(a.plane.handleLargeFrame(largeFrame(shape), network.nowMs), 0);
 });
 
-test('behind a narrower link the source learns the size from the relay', () => {
+test('the sender learns a smaller downstream MTU from the relay', () => {
   const { network, a, relay, b } = chain({ farMtu: 1400 });
   network.capture(a, marked());
   network.run(10);
@@ -277,7 +277,7 @@ test('behind a narrower link the source learns the size from the relay', () => {
   assert.deepEqual(b.tap.frames, [udp(1376, true)], 'in fragments meanwhile');
   network.capture(a, udp(1376, true));
   const [icmp] = a.tap.frames as [Uint8Array];
-  // 100 bytes less than above.
+  // The downstream link is 100 bytes smaller than usual: 1,402 − 100.
   assert.equal(((icmp[40] as number) << 8) + (icmp[41] as number), 1302);
   const before = relay.datagrams.sent.length;
   network.capture(a, udp(1302, true));

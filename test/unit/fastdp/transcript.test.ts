@@ -1,6 +1,7 @@
 /**
- * Our data plane in the place of one router of the transcripts: it hears everything the other
- * one sent and must bridge the same frames, answer the same tests and speak the same first words.
+ * Replays recorded Weave Net 2 sessions with the data plane standing in for one of the two routers.
+ * The data plane must deliver the same frames, acknowledge the same probes and send the same first
+ * datagram.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -60,7 +61,7 @@ function run(transcript: Transcript, here: 'outbound' | 'inbound') {
     expected.push(
       ...datagram.frames.filter(({ kind }) => kind === 'ethernet').map((frame) => frameOf(frame)),
     );
-    // The long tests are given by their hash only; the rest of the run does not need them.
+    // Large probes are recorded only as a hash. They can be skipped without affecting the replay.
     if (datagram.hex === undefined) continue;
     const bytes = fromHex(datagram.hex);
     plane.handleDatagram(bytes, 0, bytes.length, from, datagram.at_ms);
@@ -74,7 +75,7 @@ function run(transcript: Transcript, here: 'outbound' | 'inbound') {
 
 for (const file of ['transcript-plain.json', 'transcript-password.json']) {
   for (const here of ['outbound', 'inbound'] as const) {
-    test(`${file}: our router in place of the ${here} one`, () => {
+    test(`the data plane can replace the ${here} Weave Net 2 router in ${file}`, () => {
       const transcript = loadVectors<Transcript>(file);
       const { plane, datagrams, tap, controls, expected } = run(transcript, here);
       assert.ok(expected.length > 10);

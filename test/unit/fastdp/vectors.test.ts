@@ -1,6 +1,6 @@
 /**
- * Sealed datagrams of the original, opened by our inbound stage and made again by our outbound
- * one, byte for byte: the vectors, and everything two routers sent each other in the transcripts.
+ * Checks that the data plane decodes Weave Net 2 datagrams and re-encodes them byte for byte, using
+ * the test vectors and the recorded sessions.
  */
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
@@ -58,7 +58,7 @@ function linkFor(senderIsOutbound: boolean, key: string | null, atSender: boolea
   return link;
 }
 
-/** What our sealing stage makes of the frames. */
+/** Packs and seals the frames into a single datagram. */
 function build(shape: Shape): Uint8Array {
   const datagrams = new FakeDatagrams();
   const counters = new Counters();
@@ -109,7 +109,7 @@ function sha256(bytes: Uint8Array): string {
   return createHash('sha256').update(bytes).digest('hex');
 }
 
-test('every packet is made and opened as by the original', () => {
+test('encodes and decodes every test vector packet exactly as Weave Net 2 does', () => {
   for (const packet of sleeveVectors.packets) {
     const shape: Shape = {
       sender: packet.sender_name,
@@ -131,7 +131,7 @@ test('every packet is made and opened as by the original', () => {
   }
 });
 
-test('the big packet matches in full', () => {
+test('a 60,001-byte encrypted frame matches the Weave Net 2 vector byte for byte', () => {
   const big = sleeveVectors.big_encrypted_packet;
   const shape: Shape = {
     sender: '820000000001',
@@ -146,7 +146,7 @@ test('the big packet matches in full', () => {
   assert.deepEqual(open(shape, expected), [new Uint8Array(60_001)]);
 });
 
-test('class and polarity are told apart', () => {
+test("the NaCl nonce distinguishes the DF class and the sender's direction", () => {
   const key = '11'.repeat(32);
   const receiver = linkFor(true, key, false);
   for (const vector of sleeveVectors.df_and_polarity) {
@@ -181,13 +181,14 @@ interface Transcript {
   }[];
 }
 
-test('all datagrams of both transcripts are opened and rebuilt', () => {
+test('decodes and re-encodes every datagram of the recorded Weave Net 2 sessions', () => {
   for (const file of ['transcript-plain.json', 'transcript-password.json']) {
     const transcript = loadVectors<Transcript>(file);
     assert.ok(transcript.udp.length > 20);
     for (const datagram of transcript.udp) {
       const shape: Shape = {
-        // The hop is the sender of the datagram; all frames here are the hop's own.
+        // No frame in these recordings is relayed, so the frame's source peer is also the
+        // datagram's sender.
         sender: datagram.frames[0]?.src_name as string,
         key: transcript.session_key ?? null,
         senderIsOutbound: datagram.sender === 'outbound',
@@ -205,7 +206,7 @@ test('all datagrams of both transcripts are opened and rebuilt', () => {
 
 const parse = (bytes: Uint8Array): Frame => parseFrame(new Frame(), bytes, 0, bytes.length);
 
-test('frames are seen as the original sees them', () => {
+test('classifies frames the same way as Weave Net 2', () => {
   for (const { name, frame_hex, result } of sleeveVectors.classification) {
     const frame = parse(fromHex(frame_hex));
     const isPlainIpv4 = frame.kind === FrameKind.ipv4 && frame.tagBytes === 0;
@@ -219,7 +220,7 @@ test('frames are seen as the original sees them', () => {
   }
 });
 
-test('packets that are too big are cut and answered as by the original', () => {
+test('fragments oversized packets and builds ICMP errors exactly as Weave Net 2 does', () => {
   for (const { name, mtu, frame_base64, fragments_base64 } of sleeveVectors.fragmentation) {
     const fragments: Uint8Array[] = [];
     const into = { buffer: new Uint8Array(70_000), offset: 0, bytes: 0 };
@@ -235,7 +236,7 @@ test('packets that are too big are cut and answered as by the original', () => {
   }
 });
 
-test('malformed datagrams deliver what precedes the error, as by the original', () => {
+test('delivers the frames that precede the error in a malformed datagram, as Weave Net 2 does', () => {
   for (const { name, body_hex, frames_delivered, error } of sleeveVectors.malformed) {
     let count = 0;
     const body = fromHex(body_hex);

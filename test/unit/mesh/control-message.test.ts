@@ -1,4 +1,4 @@
-/** Control messages of the original, both directions. */
+/** Tests encoding and decoding of control messages against Weave Net 2 test vectors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -34,7 +34,7 @@ function tagged(tag: number, payload: Uint8Array): string {
 }
 
 for (const item of cases) {
-  test(`message ${item.name}`, () => {
+  test(`decodes and re-encodes the Weave Net 2 control message "${item.name}"`, () => {
     const message = fromHex(item.hex);
     const payload = message.subarray(1);
     assert.equal(message[0], item.tag);
@@ -77,19 +77,19 @@ function checkOverlayControl(item: Case, payload: Uint8Array): void {
   assert.equal(tagged(encoded.tag, encoded.payload), item.hex);
 }
 
-test('overlay control messages that crash the original are ignored', () => {
+test('ignores the malformed overlay control messages that crash Weave Net 2', () => {
   assert.equal(decodeOverlayControl(TAG.overlayControl, new Uint8Array(0), false), null);
   assert.equal(decodeOverlayControl(TAG.overlayControl, Uint8Array.of(0), false), null);
   assert.equal(decodeOverlayControl(TAG.sleeveEstablished, new Uint8Array(0), false), null);
   assert.equal(decodeOverlayControl(TAG.overlayControl, Uint8Array.of(0, 1), true), null);
 });
 
-test('a source above 48 bits is not a valid peer name', () => {
+test('rejects a gossip message whose source peer name exceeds 48 bits', () => {
   const payload = fromHex('040c000178' + '0a0600f901000000000000' + '040a000100');
   assert.throws(() => decodeGossip(TAG.gossip, payload), DecodeError);
 });
 
-test('gossip round trip', () => {
+test('any gossip unicast survives an encode and decode round trip', () => {
   const name = fc.integer({ min: 0, max: 2 ** 48 - 1 }).map((value) => value as PeerName);
   fc.assert(
     fc.property(

@@ -1,6 +1,6 @@
 /**
- * A peer that was let in and then says anything at all. It may lose its session; nothing it says
- * may throw, or keep the mesh from serving others.
+ * Tests the mesh against an admitted peer that sends arbitrary messages. The peer may be
+ * disconnected, but no message may cause an exception or stop the mesh from serving other peers.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -20,9 +20,9 @@ import { SimChannel } from '../../sim/world/sim-channel.js';
 import { hostKeyOf } from '../../support/members.js';
 import { entry, link, linkMap } from '../../support/topology.js';
 
-const ours = 1 as PeerName;
-const theirs = 2 as PeerName;
-/** The only one whose key is known here. */
+const localName = 1 as PeerName;
+const remoteName = 2 as PeerName;
+/** The only remote peer whose host key is known locally. */
 const victim = 50 as PeerName;
 const keyOf = (name: PeerName) => (name === victim ? hostKeyOf(victim).publicKey : null);
 const common = {
@@ -33,12 +33,12 @@ const common = {
 } as const;
 
 /**
- * A mesh with one admitted session, whose other end is in our hands.
- * @param hasKeys false: as without a password, where names need nobody to vouch for them
+ * Creates a mesh with one admitted session whose remote end is controlled by the test. If `hasKeys`
+ * is false, peer names are unauthenticated, as in a network without a password.
  */
-function rig(remembered: readonly PeerName[] = [], hasKeys = true, random = new SeededRandom(1)) {
-  const keys = hasKeys ? { keys: { hostKey: hostKeyOf(ours), keyOf } } : {};
-  const mesh = newMesh({ ...common, name: ours, nickname: 'ours' }, { random, ...keys });
+function setUp(remembered: readonly PeerName[] = [], hasKeys = true, random = new SeededRandom(1)) {
+  const keys = hasKeys ? { keys: { hostKey: hostKeyOf(localName), keyOf } } : {};
+  const mesh = newMesh({ ...common, name: localName, nickname: 'ours' }, { random, ...keys });
   mesh.registerChannel(new SimChannel('words'));
   const options = {
     ...common,
@@ -47,7 +47,7 @@ function rig(remembered: readonly PeerName[] = [], hasKeys = true, random = new 
     outbound: true,
     remoteAddr: '192.0.2.1:6783',
     localAddr: '192.0.2.2:40000',
-    identity: { name: theirs, nickname: 'theirs', uid: 2n, shortId: 2 },
+    identity: { name: remoteName, nickname: 'theirs', uid: 2n, shortId: 2 },
     trustsRemote: false,
     overlays: ['sleeve'],
   };
@@ -82,7 +82,7 @@ function rig(remembered: readonly PeerName[] = [], hasKeys = true, random = new 
   assert.ok(admitted && !closed, 'the session is up');
   return {
     mesh,
-    say: (tag: number, payload: Uint8Array): void => {
+    sendMessage: (tag: number, payload: Uint8Array): void => {
       if (!closed) hostile.send(tag, payload);
       shuttle();
     },
@@ -91,7 +91,7 @@ function rig(remembered: readonly PeerName[] = [], hasKeys = true, random = new 
       mesh.handleTimeout(nowMs);
       shuttle();
     },
-    /** Another peer calls. @returns whether it is let in. */
+    /** Connects another peer and returns whether it is admitted. */
     call: (name: PeerName): boolean => {
       const caller = new Connection(
         {
@@ -119,12 +119,12 @@ function rig(remembered: readonly PeerName[] = [], hasKeys = true, random = new 
   };
 }
 
-/** A topology payload that is valid, and names us and many others. */
+/** A valid topology payload that includes the local peer and several others. */
 const validTopology = (() => {
-  const self = { name: theirs, nickname: 'theirs', uid: 2n, shortId: 2 };
+  const self = { name: remoteName, nickname: 'theirs', uid: 2n, shortId: 2 };
   const topology = new PeerTable({ self }, { random: new SeededRandom(2) });
   for (let i = 1; i < 9; i++) {
-    if (i === theirs) continue;
+    if (i === remoteName) continue;
     const remotePeer = i as PeerName;
     topology.introduce(remotePeer, `peer${i}`, BigInt(i) << 60n, i);
     topology.addConnection({ remotePeer, remoteTcpAddr: `192.0.2.${i}:6783`, outbound: true });
@@ -165,17 +165,17 @@ const message = fc.oneof(
   fc.tuple(fc.constantFrom(1, 2, 3, 7), fc.uint8Array({ maxLength: 6 })),
 );
 
-test('no message from an admitted peer breaks the mesh', () => {
+test('random or corrupted messages from an admitted peer never crash the mesh', () => {
   fc.assert(
     fc.property(fc.array(message, { maxLength: 12 }), (messages) => {
-      const { say, pass, status, mesh } = rig();
+      const { sendMessage, pass, status, mesh } = setUp();
       for (const [tag, payload] of messages) {
-        say(tag, payload);
+        sendMessage(tag, payload);
         pass(60);
       }
       pass(31_000);
       const { peers, connections } = status();
-      assert.equal(peers[0]?.name, ours);
+      assert.equal(peers[0]?.name, localName);
       assert.ok(connections.length <= 2_000);
       assert.ok(mesh.topology.peers.size >= 1);
     }),
@@ -184,69 +184,76 @@ test('no message from an admitted peer breaks the mesh', () => {
 });
 
 test('a valid message after an invalid overlay control message is processed', () => {
-  const { say, isClosed, status } = rig();
-  for (const bad of [[], [0], [9, 9], [255]]) say(7, Uint8Array.from(bad));
-  say(99, utf8('unknown tag'));
-  say(4, encodeGossip({ channel: 'topology', source: theirs, payload: validTopology }));
+  const { sendMessage, isClosed, status } = setUp();
+  for (const bad of [[], [0], [9, 9], [255]]) sendMessage(7, Uint8Array.from(bad));
+  sendMessage(99, utf8('unknown tag'));
+  sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload: validTopology }));
   assert.equal(isClosed(), false);
   assert.equal(status().peers.length, 8);
 });
 
-test('a neighbour of before is turned away while invented peers fill the topology', () => {
+test('a former neighbour is rejected while fake peers fill the topology table', () => {
   const former = 7 as PeerName;
-  const { say, call, pass, mesh } = rig([former], false);
+  const { sendMessage, call, pass, mesh } = setUp([former], false);
   const links = Array.from({ length: MAX_PEERS - 2 }, (_, i) => link(1_000 + i));
   const payload = encodeTopology([
-    entry(theirs, { uid: 2n, version: 99n, connections: linkMap(links) }),
+    entry(remoteName, { uid: 2n, version: 99n, connections: linkMap(links) }),
   ]);
-  say(4, encodeGossip({ channel: 'topology', source: theirs, payload }));
+  sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload }));
   pass(0);
   assert.equal(mesh.topology.full, true);
   assert.equal(call(former), false);
   assert.equal(call(1_000 as PeerName), true, 'whoever has an entry may come');
 });
 
-test('a message that describes another host, in its last version, does not part the two', () => {
-  const { say, pass, mesh } = rig();
+test("a forged topology entry with the maximum version does not override a host's signed entry", () => {
+  const { sendMessage, pass, mesh } = setUp();
   const self = { name: victim, nickname: 'victim', uid: 7n, shortId: 50 };
   const there = new PeerTable({ self }, { random: new SeededRandom(3) });
-  there.addConnection(link(theirs));
-  const tell = (payload: Uint8Array): void =>
-    say(4, encodeGossip({ channel: 'topology', source: theirs, payload }));
-  tell(encodeTopology([entry(theirs, { uid: 2n, connections: linkMap([link(victim)]) })]));
-  tell(there.encodeNews([victim], true));
+  there.addConnection(link(remoteName));
+  const sendTopology = (payload: Uint8Array): void =>
+    sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload }));
+  sendTopology(
+    encodeTopology([entry(remoteName, { uid: 2n, connections: linkMap([link(victim)]) })]),
+  );
+  sendTopology(there.encodeNews([victim], true));
   const last = 2n ** 64n - 1n;
-  const invented = entry(victim, { uid: last, version: last });
-  tell(encodeChanges([{ kind: 'complete', entry: invented }]));
-  tell(encodeTopology([invented]));
+  const forged = entry(victim, { uid: last, version: last });
+  sendTopology(encodeChanges([{ kind: 'complete', entry: forged }]));
+  sendTopology(encodeTopology([forged]));
   pass(31_000);
   assert.deepEqual(mesh.topology.peers.get(victim)?.connections, there.self.connections);
 });
 
-test('a neighbour that passes on what somebody else has spoilt keeps its session', () => {
-  // Without the channel it passes gossip on as its own, and a source may have been made up.
-  const { say, isClosed, status } = rig();
+test('a neighbour that relays an invalid gossip payload is not disconnected', () => {
+  // A peer without the channel relays gossip under its own name, and the source field can be
+  // forged.
+  const { sendMessage, isClosed, status } = setUp();
   const message = { channel: 'words', payload: utf8('poison') };
-  for (const source of [3 as PeerName, theirs]) {
-    say(4, encodeGossip({ ...message, source }));
-    say(5, encodeGossip({ ...message, channel: 'topology', source, destination: ours }));
-    say(6, encodeGossip({ ...message, source }));
+  for (const source of [3 as PeerName, remoteName]) {
+    sendMessage(4, encodeGossip({ ...message, source }));
+    sendMessage(
+      5,
+      encodeGossip({ ...message, channel: 'topology', source, destination: localName }),
+    );
+    sendMessage(6, encodeGossip({ ...message, source }));
   }
   assert.equal(isClosed(), false);
   assert.equal(status().counters['gossip-failed'], 6);
 });
 
-test('a topology of megabytes comes in parts, and what is wrong in a later one ends the session', () => {
+test('a multi-megabyte topology is processed in chunks, and an error in a later chunk closes the session', () => {
   const links = (at: number) =>
-    linkMap([link(theirs), ...[1, 2, 3, 4, 5].map((i) => link(at + i))]);
+    linkMap([link(remoteName), ...[1, 2, 3, 4, 5].map((i) => link(at + i))]);
   const peers = Array.from({ length: 4_000 }, (_, i) => entry(100 + i, { connections: links(i) }));
-  const own = entry(theirs, { uid: 2n, version: 9n, connections: linkMap(peers.map(toLink)) });
-  // Whoever leads to the others comes last, so nobody can be reached until then.
+  const own = entry(remoteName, { uid: 2n, version: 9n, connections: linkMap(peers.map(toLink)) });
+  // The entry that links to all other peers comes last, so none is reachable before the final
+  // chunk.
   const payload = encodeTopology([...peers, own]);
   for (const isDamaged of [false, true]) {
-    const { say, pass, mesh, isClosed } = rig([], false);
+    const { sendMessage, pass, mesh, isClosed } = setUp([], false);
     if (isDamaged) payload.fill(255, payload.length - 100);
-    say(4, encodeGossip({ channel: 'topology', source: theirs, payload }));
+    sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload }));
     let parts = 0;
     for (; mesh.nextTimeout()?.reason === 'rest of a large message'; parts++) {
       if (parts === 0) assert.equal(mesh.topology.peers.size, 2);
@@ -258,17 +265,17 @@ test('a topology of megabytes comes in parts, and what is wrong in a later one e
   }
 });
 
-test('malformed gossip ends the session', () => {
-  const { say, isClosed, status } = rig();
+test('malformed topology gossip closes the session', () => {
+  const { sendMessage, isClosed, status } = setUp();
   const payload = concatBytes(validTopology.subarray(0, 100), utf8('zzz'));
-  say(4, encodeGossip({ channel: 'topology', source: theirs, payload }));
+  sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload }));
   assert.equal(isClosed(), true);
   assert.equal(status().peers.length, 1, 'and the peer is forgotten');
 });
 
-test('of two connections with one peer one stays, but none if their ids are equal', () => {
-  assert.equal(rig().call(theirs), true);
-  // The two ends might else keep different ones.
+test('one of two connections to the same peer is kept, unless their connection UIDs are equal', () => {
+  assert.equal(setUp().call(remoteName), true);
+  // With equal UIDs there is no tie-breaker, so each side might keep a different connection.
   const unlucky = Object.assign(new SeededRandom(1), { uint64: () => 7n });
-  assert.equal(rig([], true, unlucky).call(theirs), false);
+  assert.equal(setUp([], true, unlucky).call(remoteName), false);
 });

@@ -1,4 +1,7 @@
-/** A host that was removed while it called, as an original: it has only proved the old password. */
+/**
+ * Tests a password rotation during the handshake of a legacy peer, which has proved only that it
+ * knows the old password.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../../core/bytes.js';
@@ -10,11 +13,14 @@ import { membersOf } from '../../support/members.js';
 
 const password = utf8('wfvAwt7sj');
 
-/** @param rotates the password changes before the caller's proof arrives */
-function isLetIn(rotates: boolean): boolean {
+/**
+ * Runs a handshake and returns whether the peer is admitted. If `rotates` is true, the password
+ * changes before the peer's proof arrives.
+ */
+function isAdmitted(rotates: boolean): boolean {
   const members = membersOf(1 as PeerName, password) ?? assert.fail();
   const mesh = newMesh({ name: 1 as PeerName, members });
-  const caller = new Connection(
+  const dialer = new Connection(
     {
       connId: 1,
       outbound: true,
@@ -33,17 +39,17 @@ function isLetIn(rotates: boolean): boolean {
   );
   mesh.start(0);
   mesh.handleAccepted({ connId: 9, remoteAddr: '192.0.2.2:1', localAddr: '192.0.2.1:6783' }, 0);
-  caller.start(0);
+  dialer.start(0);
   const writes = (): Uint8Array[] => {
     const found: Uint8Array[] = [];
-    for (let next = caller.pollAction(); next !== null; next = caller.pollAction()) {
+    for (let next = dialer.pollAction(); next !== null; next = dialer.pollAction()) {
       if (next.type === 'write') found.push(next.bytes);
     }
     return found;
   };
   const answer = (): void => {
     for (let next = mesh.pollAction(); next !== null; next = mesh.pollAction()) {
-      if (next.type === 'write') caller.handleBytes(next.bytes, 0);
+      if (next.type === 'write') dialer.handleBytes(next.bytes, 0);
     }
   };
   for (const header of writes()) mesh.handleBytes(9, header, 0);
@@ -57,7 +63,7 @@ function isLetIn(rotates: boolean): boolean {
   return mesh.status(0, 0).connections.some(({ peer }) => peer?.name === 2);
 }
 
-test('whoever began a call with the old password is not let in with it later', () => {
-  assert.equal(isLetIn(false), true);
-  assert.equal(isLetIn(true), false);
+test('rejects a legacy peer if the password is rotated during its handshake', () => {
+  assert.equal(isAdmitted(false), true);
+  assert.equal(isAdmitted(true), false);
 });

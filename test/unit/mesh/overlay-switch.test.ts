@@ -1,4 +1,7 @@
-/** Several overlays on one connection: numbering, control messages, choice, failure. */
+/**
+ * Tests multiple overlays on one connection: numbering, control message routing, selection and
+ * failover.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
@@ -57,7 +60,7 @@ class Recorder implements Overlay {
   }
 }
 
-function rig(names: readonly string[], theirs: readonly string[] | null, isSealed = true) {
+function setUp(names: readonly string[], theirs: readonly string[] | null, isSealed = true) {
   const overlays = names.map((name) => new Recorder(name));
   const overlaySwitch = new OverlaySwitch({ overlays, onPending: () => {} });
   const peering: OverlayPeering = {
@@ -83,7 +86,7 @@ function rig(names: readonly string[], theirs: readonly string[] | null, isSeale
   return { overlays: overlays as [Recorder, Recorder], overlaySwitch, poll };
 }
 
-test('common overlays are numbered in our own order', () => {
+test('overlays common to both peers are numbered in local preference order', () => {
   assert.deepEqual(commonOverlays(['fastdp', 'sleeve'], ['sleeve', 'fastdp']), [
     'fastdp',
     'sleeve',
@@ -94,8 +97,8 @@ test('common overlays are numbered in our own order', () => {
   assert.deepEqual(commonOverlays(['sleeve'], []), []);
 });
 
-test('control messages are assigned by their index, regardless of the tag', () => {
-  const { overlays, overlaySwitch, poll } = rig(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
+test('control messages are routed to an overlay by index, regardless of their tag', () => {
+  const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   overlaySwitch.confirm(7);
   overlaySwitch.handleControl(7, 7, Uint8Array.of(1, 3, 5, 6), 0);
@@ -108,21 +111,21 @@ test('control messages are assigned by their index, regardless of the tag', () =
   ]);
 });
 
-test('messages that crash the original are counted and ignored', () => {
-  const { overlays, overlaySwitch } = rig(['sleeve'], ['sleeve']);
+test('counts and ignores the malformed control messages that crash Weave Net 2', () => {
+  const { overlays, overlaySwitch } = setUp(['sleeve'], ['sleeve']);
   overlaySwitch.handleControl(7, 7, new Uint8Array(0), 0);
   overlaySwitch.handleControl(7, 7, Uint8Array.of(0), 0);
   overlaySwitch.handleControl(7, 7, Uint8Array.of(1, 1), 0);
   overlaySwitch.handleControl(99, 7, Uint8Array.of(0, 1), 0);
-  // Each would be copied to another thread.
+  // Oversized messages are dropped because each would be copied to the data plane thread.
   overlaySwitch.handleControl(7, 7, new Uint8Array(MAX_CONTROL_BYTES + 1), 0);
   assert.deepEqual(overlays[0].calls, ['prepare 7']);
   assert.equal(overlaySwitch.counters['overlay-control-unreadable'], 3);
   assert.equal(overlaySwitch.counters['overlay-control-bad-index'], 1);
 });
 
-test('a flood of control messages does not reach the data plane', () => {
-  const { overlays, overlaySwitch } = rig(['sleeve'], ['sleeve']);
+test('rate-limits control messages before they reach the data plane', () => {
+  const { overlays, overlaySwitch } = setUp(['sleeve'], ['sleeve']);
   for (let i = 0; i < 10 * CONTROL_BURST; i++) {
     overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 3, 5, 6), 1000);
   }
@@ -132,8 +135,8 @@ test('a flood of control messages does not reach the data plane', () => {
   assert.equal(overlays[0].calls.length, 2 + CONTROL_BURST, 'later ones do again');
 });
 
-test('a peer that announces no overlays sends and receives old-style sleeve messages', () => {
-  const { overlays, overlaySwitch, poll } = rig(['fastdp', 'sleeve'], null);
+test('a peer that advertises no overlays uses the old sleeve control message format', () => {
+  const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], null);
   const [fastdp, sleeve] = overlays;
   overlaySwitch.handleControl(7, 1, new Uint8Array(0), 0);
   overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 1), 0);
@@ -145,8 +148,8 @@ test('a peer that announces no overlays sends and receives old-style sleeve mess
   assert.equal(overlaySwitch.counters['overlay-control-not-sendable'], 1);
 });
 
-test('a connection is established once, by the first overlay that works; the best one is used', () => {
-  const { overlays, overlaySwitch, poll } = rig(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
+test('the first working overlay establishes the connection, and a preferred overlay takes over later', () => {
+  const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   const used = () => overlaySwitch.choice(7)?.overlay;
   assert.equal(used(), 'fastdp');
@@ -163,8 +166,8 @@ test('a connection is established once, by the first overlay that works; the bes
   ]);
 });
 
-test('failed overlays are not used; the last failure ends the connection once', () => {
-  const { overlays, overlaySwitch, poll } = rig(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
+test('a failed overlay is skipped, and the connection closes when all overlays have failed', () => {
+  const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.onEvent({ type: 'failed', connId: 7, code: 'a', reason: 'no device' });
   fastdp.onEvent({ type: 'established', connId: 7 });
@@ -179,8 +182,8 @@ test('failed overlays are not used; the last failure ends the connection once', 
   assert.equal(overlaySwitch.choice(7), null);
 });
 
-test('events after the end are ignored; each overlay has its own copy of the key', () => {
-  const { overlays, overlaySwitch, poll } = rig(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
+test('each overlay gets its own copy of the session key, and its events are ignored after stop()', () => {
+  const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.key?.fill(0);
   assert.equal(sleeve.key?.[0], 9);
@@ -191,8 +194,8 @@ test('events after the end are ignored; each overlay has its own copy of the key
   assert.deepEqual(sleeve.calls, ['prepare 7', 'stop 7']);
 });
 
-test('an overlay that is held makes way for the next, and comes back', () => {
-  const { overlays, overlaySwitch, poll } = rig(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
+test('traffic falls back to the next overlay while the preferred one is down, and then returns', () => {
+  const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.onEvent({ type: 'established', connId: 7 });
   sleeve.onEvent({ type: 'established', connId: 7 });
@@ -211,12 +214,12 @@ test('an overlay that is held makes way for the next, and comes back', () => {
   assert.equal(overlaySwitch.counters['overlay-switched'], 2);
 });
 
-test('the fault says why the best overlay is not in use', () => {
+test('the connection status explains why the preferred overlay is not in use', () => {
   const fault = (
     names: readonly string[],
     theirs: readonly string[],
   ): string | null | undefined => {
-    const { overlays, overlaySwitch } = rig(names, theirs);
+    const { overlays, overlaySwitch } = setUp(names, theirs);
     overlays.at(-1)?.onEvent({ type: 'established', connId: 7 });
     return overlaySwitch.choice(7)?.fault;
   };
@@ -225,8 +228,8 @@ test('the fault says why the best overlay is not in use', () => {
   assert.equal(fault(['fastdp', 'sleeve'], ['fastdp', 'sleeve']), 'no heartbeat received yet');
 });
 
-test('a connection needs an overlay that carries everything', () => {
-  const { overlays, poll } = rig(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
+test('a partial overlay alone cannot establish or sustain a connection', () => {
+  const { overlays, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   fastdp.isPartial = true;
   fastdp.onEvent({ type: 'established', connId: 7 });
@@ -237,8 +240,8 @@ test('a connection needs an overlay that carries everything', () => {
   assert.equal(poll()[0]?.type, 'exhausted');
 });
 
-test('a new key is ready once each overlay has it that has not failed', () => {
-  const { overlays, overlaySwitch, poll } = rig(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
+test('a new key is ready once every overlay that has not failed has installed it', () => {
+  const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;
   const ready = (epoch: number): OverlayEvent => ({ type: 'key-ready', connId: 7, epoch });
   const key = new Uint8Array(32).fill(8);
@@ -263,17 +266,17 @@ test('a new key is ready once each overlay has it that has not failed', () => {
   assert.deepEqual(poll(), []);
 });
 
-test('frames in the clear need no keys', () => {
-  const { overlays, overlaySwitch, poll } = rig(['sleeve'], ['sleeve'], false);
+test('rekeying an unencrypted connection completes without involving the overlays', () => {
+  const { overlays, overlaySwitch, poll } = setUp(['sleeve'], ['sleeve'], false);
   overlaySwitch.renewKey(7, 2, new Uint8Array(32));
   assert.deepEqual(poll(), [{ type: 'key-ready', connId: 7, epoch: 2 }]);
   overlaySwitch.useNewKey(7);
   assert.deepEqual(overlays[0].calls, ['prepare 7']);
 });
 
-test('lanes are counted beside the overlay in use, and never take its place', () => {
+test('lanes are reported as attributes of the active overlay and are never selected themselves', () => {
   const names = ['sleeve', 'lane1', 'lane2'];
-  const { overlays, overlaySwitch } = rig(names, names);
+  const { overlays, overlaySwitch } = setUp(names, names);
   const [sleeve, first, second] = [...overlays] as Recorder[] as [Recorder, Recorder, Recorder];
   for (const lane of [first, second]) Object.assign(lane, { isPartial: true, isLane: true });
   for (const overlay of overlays) overlay.onEvent({ type: 'established', connId: 7 });

@@ -1,4 +1,7 @@
-/** What strangers can use up: accepts, log lines, remembered refusals, channels, sessions. */
+/**
+ * Tests the limits on resources that untrusted peers can consume: accepted connections, log lines,
+ * recorded refusals, gossip channels and sessions.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../../core/bytes.js';
@@ -23,15 +26,15 @@ import { MAX_INTRODUCING } from '../../../mesh/peer/session-table.js';
 import { newMesh } from '../../sim/world/new-mesh.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 
-const caller = (connId: number) => ({
+const inbound = (connId: number) => ({
   connId,
   remoteAddr: `198.51.100.7:${connId}`,
   localAddr: '192.0.2.1:6783',
 });
 
-test('a burst of callers is accepted at once, then one per 50 ms', () => {
+test('accepts a burst of inbound connections immediately, then one every 50 ms', () => {
   const gate = new AcceptGate();
-  for (let i = 1; i <= ACCEPT_BURST + 3; i++) assert.equal(gate.add(caller(i)), null);
+  for (let i = 1; i <= ACCEPT_BURST + 3; i++) assert.equal(gate.add(inbound(i)), null);
   let entered = 0;
   while (gate.take(1000) !== null) entered++;
   assert.equal(entered, ACCEPT_BURST);
@@ -43,12 +46,12 @@ test('a burst of callers is accepted at once, then one per 50 ms', () => {
   assert.equal(gate.nextTimeout(2000), null);
 });
 
-test('a caller is accepted at the announced time, also with fractions of a millisecond', () => {
+test('a queued connection is accepted at its scheduled time, even with fractional milliseconds', () => {
   const random = new SeededRandom(3);
   const gate = new AcceptGate();
   let nowMs = 1000;
   for (let i = 1; i <= 500; i++) {
-    gate.add(caller(i));
+    gate.add(inbound(i));
     nowMs += random.float();
     if (gate.take(nowMs) !== null) continue;
     nowMs = gate.nextTimeout(nowMs)?.atMs ?? assert.fail('nobody waits');
@@ -56,15 +59,17 @@ test('a caller is accepted at the announced time, also with fractions of a milli
   }
 });
 
-test('a thousand hosts that know the password get in within seconds, others wait', () => {
-  const from = (i: number) => ({ ...caller(i), remoteAddr: `10.0.${i >> 8}.${i & 255}:5000` });
+test('1,000 authenticated hosts connect within 5 s, while unauthenticated hosts stay rate-limited', () => {
+  const from = (i: number) => ({ ...inbound(i), remoteAddr: `10.0.${i >> 8}.${i & 255}:5000` });
   for (const [isAdmitted, limitMs] of [
     [true, 5_000],
     [false, Number.POSITIVE_INFINITY],
   ] as const) {
     const gate = new AcceptGate();
     const inside = new Set<number>();
-    /** Who calls at which time. Those that are turned away call again after some seconds. */
+    /**
+     * Time of each host's next connection attempt. Evicted hosts retry after one to three seconds.
+     */
     const calls = Array.from({ length: 1_000 }, (_, i) => ({ id: i + 1, atMs: 0 }));
     let nowMs = 0;
     for (; inside.size < 1_000 && nowMs < 20_000; nowMs += 10) {
@@ -76,7 +81,7 @@ test('a thousand hosts that know the password get in within seconds, others wait
         const waitMs = 1_000 + ((evicted.connId * 37) % 2_000);
         (calls[evicted.connId - 1] as typeof call).atMs = nowMs + waitMs;
       }
-      // A handshake takes ten milliseconds.
+      // Each handshake completes within one 10 ms step.
       const entering: number[] = [];
       for (let next = gate.take(nowMs); next !== null; next = gate.take(nowMs)) {
         entering.push(next.caller.connId);
@@ -91,59 +96,59 @@ test('a thousand hosts that know the password get in within seconds, others wait
   }
 });
 
-test('one that is admitted again and again counts', () => {
+test('repeated successful connections from one address are still rate-limited', () => {
   const gate = new AcceptGate();
   let entered = 0;
   for (let i = 1; i <= 90; i++) {
-    gate.add(caller(i));
+    gate.add(inbound(i));
     if (gate.take(0) === null) continue;
     entered++;
-    gate.welcome(caller(i).remoteAddr, 0);
+    gate.welcome(inbound(i).remoteAddr, 0);
   }
   assert.equal(entered, ACCEPT_BURST + 1);
 });
 
-test('of too many waiting callers the oldest is rejected', () => {
+test('evicts the oldest connection when the accept queue is full', () => {
   const gate = new AcceptGate();
-  for (let i = 1; i <= MAX_WAITING; i++) gate.add(caller(i));
-  assert.equal(gate.add(caller(500))?.connId, 1);
+  for (let i = 1; i <= MAX_WAITING; i++) gate.add(inbound(i));
+  assert.equal(gate.add(inbound(500))?.connId, 1);
   assert.equal(gate.waitingCount, MAX_WAITING);
 });
 
-test('a flood from one address displaces no callers from others', () => {
+test('a connection flood from one address does not evict connections from other addresses', () => {
   const gate = new AcceptGate();
-  gate.add({ ...caller(1), remoteAddr: '203.0.113.1:5000' });
-  gate.add({ ...caller(2), remoteAddr: '[2001:db8::1]:5000' });
+  gate.add({ ...inbound(1), remoteAddr: '203.0.113.1:5000' });
+  gate.add({ ...inbound(2), remoteAddr: '[2001:db8::1]:5000' });
   for (let i = 3; i <= 1000; i++) {
-    const evicted = gate.add(caller(i));
+    const evicted = gate.add(inbound(i));
     if (evicted !== null) assert.equal(evicted.remoteAddr.startsWith('198.51.100.7:'), true);
   }
-  const late = gate.add({ ...caller(1001), remoteAddr: '203.0.113.1:5001' });
+  const late = gate.add({ ...inbound(1001), remoteAddr: '203.0.113.1:5001' });
   assert.match(late?.remoteAddr ?? '', /^198\.51\.100\.7:/, 'also not when they come last');
   assert.equal(gate.take(0)?.caller.connId, 1);
   assert.equal(gate.take(0)?.caller.connId, 2);
 });
 
-test('a network of IPv6 addresses is one caller', () => {
+test('the accept rate limiter treats an IPv6 /64 as a single source', () => {
   const gate = new AcceptGate();
-  gate.add({ ...caller(1), remoteAddr: '[2001:db8:0:1::1]:5000' });
-  gate.add({ ...caller(2), remoteAddr: '203.0.113.1:5000' });
+  gate.add({ ...inbound(1), remoteAddr: '[2001:db8:0:1::1]:5000' });
+  gate.add({ ...inbound(2), remoteAddr: '203.0.113.1:5000' });
   for (let i = 3; i <= 1000; i++) {
     const remoteAddr = `[2001:db8:0:2::${i.toString(16)}]:5000`;
-    const evicted = gate.add({ ...caller(i), remoteAddr });
+    const evicted = gate.add({ ...inbound(i), remoteAddr });
     if (evicted !== null) assert.match(evicted.remoteAddr, /^\[2001:db8:0:2::/);
   }
   assert.equal(gate.take(0)?.caller.connId, 1);
   assert.equal(gate.take(0)?.caller.connId, 2);
 });
 
-test('a host that calls all the time makes no other wait', () => {
+test('a host that floods the accept queue does not starve other hosts', () => {
   const gate = new AcceptGate();
   let nowMs = 0;
-  for (let i = 1; i <= 400; i++) gate.add(caller(i));
+  for (let i = 1; i <= 400; i++) gate.add(inbound(i));
   while (gate.take(nowMs) !== null);
   const others = ['203.0.113.1:5000', '203.0.113.2:5000'];
-  for (const [i, remoteAddr] of others.entries()) gate.add({ ...caller(900 + i), remoteAddr });
+  for (const [i, remoteAddr] of others.entries()) gate.add({ ...inbound(900 + i), remoteAddr });
   const taken: (string | undefined)[] = [];
   for (let i = 0; i < 4; i++) {
     nowMs += ACCEPT_INTERVAL_MS;
@@ -154,9 +159,9 @@ test('a host that calls all the time makes no other wait', () => {
   assert.equal(taken[1], '198.51.100.7:21', 'the oldest has its turn, too');
 });
 
-test('the bytes of a waiting caller are kept for its session, up to a limit', () => {
+test('data received on a queued connection is buffered up to a limit', () => {
   const gate = new AcceptGate();
-  gate.add(caller(1));
+  gate.add(inbound(1));
   assert.equal(gate.hold(1, utf8('wea')), true);
   assert.equal(gate.hold(1, utf8('ve')), true);
   assert.equal(gate.hold(7, utf8('somebody else')), true);
@@ -164,7 +169,7 @@ test('the bytes of a waiting caller are kept for its session, up to a limit', ()
   assert.deepEqual(gate.take(0)?.early, utf8('weave'));
 });
 
-test('a header that arrives while the caller waits is processed', () => {
+test('a protocol header received while the connection is queued is processed after it is accepted', () => {
   const mesh = newMesh({ name: 1 as PeerName });
   const written = new Set<number>();
   const closed = new Set<number>();
@@ -177,12 +182,12 @@ test('a header that arrives while the caller waits is processed', () => {
   mesh.start(0);
   const count = ACCEPT_BURST + 5;
   for (let connId = 1; connId <= count; connId++) {
-    mesh.handleAccepted(caller(connId), 0);
+    mesh.handleAccepted(inbound(connId), 0);
     poll();
     mesh.handleBytes(connId, Uint8Array.of(...utf8('weave'), 1, 2), 0);
     poll();
   }
-  mesh.handleAccepted(caller(900), 0);
+  mesh.handleAccepted(inbound(900), 0);
   mesh.handleBytes(900, new Uint8Array(MAX_EARLY_BYTES + 1), 0);
   poll();
   assert.deepEqual([...closed], [900]);
@@ -193,7 +198,7 @@ test('a header that arrives while the caller waits is processed', () => {
   assert.equal(written.size, count, 'each got our encryption flag, the answer to its header');
 });
 
-test('log lines of one kind are limited in rate and tell how many were suppressed', () => {
+test('repeated log lines are rate-limited and report the number suppressed', () => {
   const lines: string[] = [];
   const log: Logger = {
     ...silentLogger,
@@ -207,7 +212,7 @@ test('log lines of one kind are limited in rate and tell how many were suppresse
   assert.deepEqual(lines.slice(10), ['else {}', 'refused {"suppressed":40}']);
 });
 
-test('refusals are remembered per address, for minutes, up to a limit', () => {
+test('recent refusals are recorded per address, expire and are limited in number', () => {
   const refusals = new RecentRefusals();
   const refusal = (port: number) => ({ address: `192.0.2.1:${port}`, code: 'c', text: 't' });
   refusals.note('192.0.2.1', refusal(1), 0);
@@ -220,7 +225,7 @@ test('refusals are remembered per address, for minutes, up to a limit', () => {
   assert.equal(refusals.list(0).length, MAX_REFUSALS - 1);
 });
 
-test('unknown channels get surrogates up to a limit', () => {
+test('the number of surrogates for unknown gossip channels is limited', () => {
   const gossip = new Gossip(
     { localPeer: 1 as PeerName },
     {
@@ -234,19 +239,19 @@ test('unknown channels get surrogates up to a limit', () => {
       onError: () => assert.fail(),
     },
   );
-  const say = (channel: string) =>
+  const sendGossip = (channel: string) =>
     gossip.handleMessage(
       1,
       { kind: 'gossip', channel, source: 2 as PeerName, payload: utf8('x') },
       0,
     );
-  for (let i = 0; i < MAX_SURROGATES + 7; i++) say(`channel-${i}`);
-  say('n'.repeat(1000));
+  for (let i = 0; i < MAX_SURROGATES + 7; i++) sendGossip(`channel-${i}`);
+  sendGossip('n'.repeat(1000));
   assert.equal(gossip.counters['gossip-surrogate-refused'], 7);
   assert.equal(gossip.counters['gossip-channel-name-too-long'], 1);
 });
 
-test('channels that were made up make room again, and nobody speaks for us in digests', () => {
+test('idle surrogate channels are evicted, and digest messages from other peers are never relayed', () => {
   const ends = new Map([
     [2, 20],
     [3, 30],
@@ -270,28 +275,29 @@ test('channels that were made up make room again, and nobody speaks for us in di
   gossip.register({ ...words, onGossip: take, onGossipBroadcast: take, onGossipUnicast: take });
   gossip.addConnection(20, false, 0);
   gossip.addConnection(30, true, 0);
-  const say = (channel: string, kind: 'gossip' | 'broadcast', nowMs: number): void =>
+  const sendGossip = (channel: string, kind: 'gossip' | 'broadcast', nowMs: number): void =>
     gossip.handleMessage(
       20,
       { kind, channel, source: 2 as PeerName, payload: utf8(`${channel} ${nowMs}`) },
       nowMs,
     );
-  // A comparison with 3 waits while 2, which knows no digests, sends some.
+  // While a digest message for peer 3 is queued, peer 2 (which lacks digest support) sends gossip
+  // on the digest channel.
   gossip.spreadCompleteState();
-  say('digests', 'gossip', 0);
-  say('digests', 'broadcast', 0);
+  sendGossip('digests', 'gossip', 0);
+  sendGossip('digests', 'broadcast', 0);
   assert.equal(gossip.next(30)?.channel, 'digests');
   assert.equal(gossip.next(30), null, 'nothing but our own');
 
-  for (let i = 0; i < MAX_SURROGATES; i++) say(`invented-${i}`, 'gossip', 0);
+  for (let i = 0; i < MAX_SURROGATES; i++) sendGossip(`invented-${i}`, 'gossip', 0);
   while (gossip.next(30) !== null);
-  say('nameserver', 'gossip', 1_000);
+  sendGossip('nameserver', 'gossip', 1_000);
   assert.equal(gossip.next(30), null);
-  say('nameserver', 'gossip', 40_000);
+  sendGossip('nameserver', 'gossip', 40_000);
   assert.equal(gossip.next(30)?.channel, 'nameserver');
 });
 
-test('silent callers are limited in number and in time', () => {
+test('inbound connections that send nothing are limited in number and time out', () => {
   const mesh = newMesh({ name: 1 as PeerName });
   const actions: MeshAction[] = [];
   const poll = (): void => {
@@ -301,7 +307,7 @@ test('silent callers are limited in number and in time', () => {
   let nowMs = 0;
   for (let connId = 1; connId <= 300; connId++) {
     nowMs += ACCEPT_INTERVAL_MS / 2;
-    mesh.handleAccepted(caller(connId), nowMs);
+    mesh.handleAccepted(inbound(connId), nowMs);
     poll();
     mesh.handleTimeout(nowMs);
     poll();

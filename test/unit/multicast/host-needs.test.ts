@@ -1,4 +1,7 @@
-/** What a host says that it needs counts for its present run. Without that it gets everything. */
+/**
+ * Tests the multicast subscription records of hosts. A record is valid only for the run that
+ * published it, and a host without a valid record receives all groups.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Group, readGroup } from '../../../core/multicast-group.js';
@@ -10,7 +13,7 @@ const B = 2 as PeerName;
 const G = readGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
 const G6 = readGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
 
-test('a page counts for the run of its host that the topology knows', () => {
+test("a subscription record applies only while its UID matches the host's UID in the topology", () => {
   let uid: bigint | null = 20n;
   let reader = null as Reader<unknown> | null;
   const book = {
@@ -33,7 +36,7 @@ test('a page counts for the run of its host that the topology knows', () => {
   assert.deepEqual(changes, [new Set([G]), null, new Set([G6]), null]);
 });
 
-test('pages are short, and have limits', () => {
+test('subscription records survive a round trip, and oversized or malformed ones are rejected', () => {
   const all: readonly Needs[] = [new Set(), new Set([G]), new Set([G, G6]), 'why not'];
   const encode = (needs: Needs): Uint8Array => encodeNeeds({ uid: 5n, needs });
   for (const needs of all) assert.deepEqual(decodeNeeds(encode(needs)), { uid: 5n, needs });

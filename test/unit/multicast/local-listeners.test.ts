@@ -1,4 +1,7 @@
-/** Who listens here: joining, leaving, vanishing, and when the table must not be trusted. */
+/**
+ * Tests the table of local multicast listeners: joins, leaves, expiry, and the conditions that mark
+ * it incomplete.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../../core/mac.js';
@@ -17,11 +20,14 @@ const groupOf = (last: number): Group =>
   readGroup(Uint8Array.of(239, 1, Math.floor(last / 256), last % 256), 0, 4);
 const G = groupOf(1);
 
-/** Workloads that answer like the real ones, and a clock that jumps from timer to timer. */
+/**
+ * Simulates a bridge whose workloads answer IGMP queries. The clock jumps from one timer to the
+ * next.
+ */
 class Bridge {
   nowMs = 0;
   readonly table = new LocalListeners(0);
-  /** Groups of each workload that answers. */
+  /** The groups that each responsive workload has joined. */
   readonly listening = new Map<Mac, Set<Group>>();
   readonly journal: string[] = [];
 
@@ -74,7 +80,7 @@ class Bridge {
   }
 }
 
-/** After the start. */
+/** Returns a bridge that has finished its startup queries. */
 function settled(): Bridge {
   const bridge = new Bridge();
   bridge.run(START_MS);
@@ -82,7 +88,7 @@ function settled(): Bridge {
   return bridge;
 }
 
-test('the table is complete after three questions', () => {
+test('the listener table is complete after three general queries at startup', () => {
   const bridge = new Bridge();
   bridge.listening.set(A, new Set([G]));
   assert.equal(bridge.table.gap, 'it has just started');
@@ -91,11 +97,11 @@ test('the table is complete after three questions', () => {
   bridge.run(1);
   assert.equal(bridge.table.gap, null);
   assert.equal(bridge.groups, '239.1.0.1');
-  const asked = [0, 5_000, 10_000].flatMap((atMs) => [`${atMs} IPv4 all`, `${atMs} IPv6 all`]);
-  assert.deepEqual(bridge.journal, asked);
+  const queries = [0, 5_000, 10_000].flatMap((atMs) => [`${atMs} IPv4 all`, `${atMs} IPv6 all`]);
+  assert.deepEqual(bridge.journal, queries);
 });
 
-test('the last one to leave ends a group within two seconds', () => {
+test('a multicast group is removed two seconds after its last listener leaves', () => {
   const bridge = settled();
   bridge.join(A, G);
   bridge.join(B, G);
@@ -109,21 +115,21 @@ test('the last one to leave ends a group within two seconds', () => {
   assert.equal(bridge.groups, '239.1.0.1');
   bridge.run(1);
   assert.equal(bridge.groups, '');
-  const asked = [leftMs, leftMs + 1_000].map((atMs) => `${atMs} IPv4 239.1.0.1`);
-  assert.deepEqual(bridge.journal, asked);
+  const queries = [leftMs, leftMs + 1_000].map((atMs) => `${atMs} IPv4 239.1.0.1`);
+  assert.deepEqual(bridge.journal, queries);
 });
 
-test('who kept silent about a group is found when another one leaves it', () => {
+test('a listener that suppressed its report is discovered when another listener leaves the group', () => {
   const bridge = settled();
   bridge.join(A, G);
-  // Listeners of IGMPv2 say nothing if they hear the report of another one.
+  // An IGMPv2 listener suppresses its report when it hears one from another listener.
   bridge.listening.set(B, new Set([G]));
   bridge.leave(A, G);
   bridge.run(10_000);
   assert.deepEqual(bridge.table.listenersOf(G), [B]);
 });
 
-test('a forged leave harms nobody', () => {
+test('a forged IGMP leave does not remove a group that still has a listener', () => {
   const bridge = settled();
   bridge.join(A, G);
   bridge.report(A, [G], true);
@@ -133,12 +139,12 @@ test('a forged leave harms nobody', () => {
   }
 });
 
-test('answers that wait to be read count', () => {
+test('a group does not expire while reports are waiting to be read after a stall', () => {
   const bridge = settled();
   bridge.join(A, G);
   bridge.leave(A, G);
   bridge.run(1_500);
-  // The process stands still, and its timers come before what it has to read.
+  // Simulate a process stall, after which timers fire before pending reports are read.
   bridge.nowMs += 3_000;
   bridge.table.handleTimeout(bridge.nowMs);
   assert.equal(bridge.groups, '239.1.0.1');
@@ -147,7 +153,7 @@ test('answers that wait to be read count', () => {
   assert.equal(bridge.groups, '239.1.0.1');
 });
 
-test('who vanishes without a word is forgotten after 210 s, and others are not', () => {
+test('a listener that stops responding expires after 210 s, while active listeners remain', () => {
   const bridge = settled();
   bridge.join(A, G, groupOf(2));
   bridge.join(B, groupOf(3));
@@ -160,7 +166,7 @@ test('who vanishes without a word is forgotten after 210 s, and others are not',
   assert.equal(bridge.groups, '239.1.0.3');
 });
 
-test('a new address is asked by itself', () => {
+test('a newly seen MAC address receives a unicast general query', () => {
   const bridge = settled();
   bridge.listening.set(A, new Set([G]));
   bridge.table.handle({ type: 'arrived', mac: A }, bridge.nowMs);
@@ -170,7 +176,7 @@ test('a new address is asked by itself', () => {
   assert.deepEqual(bridge.journal, ['15000 IPv4 all of 10', '15000 IPv6 all of 10']);
 });
 
-test('a multicast router among the workloads wants everything', () => {
+test('a local multicast router makes the host subscribe to all groups', () => {
   const bridge = settled();
   bridge.table.handle({ type: 'router', mac: A }, bridge.nowMs);
   assert.equal(bridge.table.gap, 'it has a multicast router');
@@ -180,7 +186,7 @@ test('a multicast router among the workloads wants everything', () => {
   assert.equal(bridge.table.gap, null);
 });
 
-test('too many groups, or messages: the table is given up and begun again', () => {
+test('the listener table is marked incomplete and rebuilt after too many groups or missed messages', () => {
   const bridge = settled();
   const many = Array.from({ length: MAX_GROUPS }, (_, i) => groupOf(i + 10));
   bridge.join(A, ...many);
@@ -197,7 +203,7 @@ test('too many groups, or messages: the table is given up and begun again', () =
   assert.equal(bridge.table.gap, 'its workloads join and leave groups too often');
 });
 
-test('after a standstill everybody is asked anew', () => {
+test('the listener table is rebuilt after a long process stall', () => {
   const bridge = settled();
   bridge.join(A, G);
   bridge.nowMs += 20_000;
@@ -208,7 +214,7 @@ test('after a standstill everybody is asked anew', () => {
   assert.equal(bridge.groups, '239.1.0.1');
 });
 
-test('questions about many groups are rationed, and none ends before it was asked for', () => {
+test('group-specific queries are rate-limited, and no group expires before it is queried', () => {
   const bridge = settled();
   const many = Array.from({ length: 1_000 }, (_, i) => groupOf(i));
   bridge.join(A, ...many);

@@ -1,4 +1,4 @@
-/** When a host tells the others which groups it needs, and how often. */
+/** Tests when and how often a host publishes its multicast subscriptions. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../../core/mac.js';
@@ -7,26 +7,30 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { decodeNeeds } from '../../../multicast/host-needs.js';
 import { MulticastTable } from '../../../multicast/multicast-table.js';
 
-const [US, OTHER] = [1, 2] as [PeerName, PeerName];
+const [LOCAL, OTHER] = [1, 2] as [PeerName, PeerName];
 const groupOf = (last: number): Group => readGroup(Uint8Array.of(239, 1, 0, last), 0, 4);
 
 class Host {
   nowMs = 0;
-  /** Pages written, with their time. */
-  readonly told: string[] = [];
+  /** The published subscription records, each prefixed with its timestamp. */
+  readonly published: string[] = [];
   readonly table: MulticastTable;
 
   constructor() {
     const write = (_subject: number, _number: number, content: Uint8Array): void => {
       const { needs } = decodeNeeds(content);
       const text = typeof needs === 'string' ? needs : [...needs].map(formatGroup).join(' ');
-      this.told.push(`${this.nowMs} ${text}`);
+      this.published.push(`${this.nowMs} ${text}`);
     };
     const book = { follow: () => {}, write };
-    this.table = new MulticastTable(US, { book, hosts: () => [US, OTHER], uidOf: () => 7n }, 0);
+    this.table = new MulticastTable(
+      LOCAL,
+      { book, hosts: () => [LOCAL, OTHER], uidOf: () => 7n },
+      0,
+    );
     this.run(15_010);
-    this.told.length = 0;
-    // So that there are as many tokens as there can be.
+    this.published.length = 0;
+    // Wait until the token bucket for publishing is full.
     this.run(84_990);
   }
 
@@ -47,58 +51,58 @@ class Host {
   }
 }
 
-test('groups that are joined together are told together', () => {
+test('joins that arrive close together are published in a single record', () => {
   const host = new Host();
-  host.told.length = 0;
+  host.published.length = 0;
   host.report(false, 1);
   host.run(5);
   host.report(false, 2);
   host.run(5_000);
-  assert.deepEqual(host.told, ['100010 239.1.0.1 239.1.0.2']);
-  // A report that says nothing new is told to nobody.
+  assert.deepEqual(host.published, ['100010 239.1.0.1 239.1.0.2']);
+  // A report that changes nothing is not published.
   host.report(false, 1, 2);
   host.run(5_000);
-  assert.equal(host.told.length, 1);
+  assert.equal(host.published.length, 1);
 });
 
-test('a host that joins all the time asks for everything, as a join does not wait', () => {
+test('a host that exceeds the update rate limit subscribes to all groups instead of delaying joins', () => {
   const host = new Host();
   host.report(false, 0);
   host.run(10_000);
   host.report(true, 0);
   host.run(1_600);
-  host.told.length = 0;
+  host.published.length = 0;
   for (let i = 1; i <= 19; i++) {
     host.report(false, i);
     host.run(20);
   }
   host.report(false, 20);
   host.run(10);
-  assert.equal(host.told.length, 20);
-  // The end of the first group waits.
+  assert.equal(host.published.length, 20);
+  // The removal of the first group is deferred by the rate limit.
   host.run(60);
-  assert.equal(host.told.length, 20);
+  assert.equal(host.published.length, 20);
   host.report(false, 21);
   host.run(10);
-  assert.match(host.told.at(-1) ?? '', /its groups change too often$/);
+  assert.match(host.published.at(-1) ?? '', /its groups change too often$/);
   for (let i = 22; i < 60; i++) host.report(false, i);
   host.run(59_900);
-  assert.equal(host.told.length, 21);
+  assert.equal(host.published.length, 21);
   host.run(100);
-  assert.match(host.told.at(-1) ?? '', /239\.1\.0\.59$/);
+  assert.match(host.published.at(-1) ?? '', /239\.1\.0\.59$/);
   assert.deepEqual(host.table.status().everything, [
     { host: OTHER, reason: 'it has just started or is running Weave Net 2' },
   ]);
 });
 
-test('a part of the router can ask for everything', () => {
+test('a router component can temporarily subscribe the host to all multicast groups', () => {
   const host = new Host();
   host.table.needEverything('rules', 'its rules are old', host.nowMs);
   host.run(100);
   host.table.needEverything('rules', null, host.nowMs);
   host.run(100);
   assert.deepEqual(
-    host.told.map((text) => text.replace(/^\d+ /, '')),
+    host.published.map((text) => text.replace(/^\d+ /, '')),
     ['its rules are old', ''],
   );
 });

@@ -1,4 +1,7 @@
-/** Who sends to a group and who listens, in report, status, page, metrics and doctor. */
+/**
+ * Tests how multicast senders and listeners appear in the report, `weave status`, the dashboard,
+ * metrics and `weave doctor`.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { aboutMulticast } from '../../../api/findings.js';
@@ -59,13 +62,13 @@ function reportInput(streams: readonly GroupStream[], dropped: ReportPorts['Drop
   return { sections: [{ extras: { Ports: ports, Multicast: section } }] };
 }
 
-test('a group without senders reaches the command line with an empty list', () => {
+test('the JSON report has an empty sender list for a multicast group without senders', () => {
   const { WeaveNet: own } = JSON.parse(reportJson(buildReport(input(reportInput([]))))) as Report;
   assert.deepEqual(own?.Multicast?.Groups[0]?.Senders, []);
   assert.deepEqual(own?.Multicast?.Groups[0]?.Listeners[1]?.Workloads, []);
 });
 
-test('groups are listed with senders, listeners, and why others get them', async () => {
+test('status, dashboard and metrics show the senders and listeners of each multicast group', async () => {
   const parts = reportInput([stream(), stream({ group: '239.9.9.9', framesPerSecond: 1 })]);
   const report = buildReport(input(parts));
   assert.deepEqual(statusPages.get('multicast')?.(report)?.split('\n'), [
@@ -88,7 +91,7 @@ test('groups are listed with senders, listeners, and why others get them', async
   assert.ok(text.includes(`\n${copies}\n`));
 });
 
-test('the doctor names workload, group and rate where frames are lost', () => {
+test('weave doctor names the workload, group and rate when multicast frames are dropped', () => {
   const lossesIn = (changed: Partial<GroupStream>, dropped?: ReportPorts['Dropped']) => {
     const slower = stream({ group: '239.255.0.1', framesPerSecond: 2 });
     const report = buildReport(input(reportInput([stream(changed), slower], dropped)));

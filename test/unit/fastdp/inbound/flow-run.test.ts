@@ -1,4 +1,4 @@
-/** Runs of one flow: what continues one, and what a change in between does to it. */
+/** Tests which frames hit the inbound flow cache and which changes invalidate it. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -15,7 +15,7 @@ const SENDERS = [0, 1, 2].map((number) => new SocketAddress(4, 6783, number));
 const from = (link: Link, sender: number, nowMs: number): Datagram =>
   Object.assign(new Datagram(), { link, from: SENDERS[sender], nowMs });
 
-test('a run goes on with the same names, addresses and type over the same link', () => {
+test('the inbound flow cache matches only frames with the same peers, MACs, EtherType and link', () => {
   const run = new FlowRun();
   const first = Uint8Array.from({ length: 80 }, (_, i) => i);
   const again = (change = -1): Uint8Array => {

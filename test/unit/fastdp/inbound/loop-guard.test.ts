@@ -1,4 +1,4 @@
-/** Frames while routers disagree about the topology. */
+/** Tests loop suppression while routers have inconsistent views of the topology. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
@@ -13,9 +13,8 @@ import { KEY } from '../../../sim/world/two-planes.js';
 const FRAME = ethernet(0x88b5, new Uint8Array(60).fill(7), MAC_A, MAC_ALL);
 
 /**
- *   1 ── 2 ── 3      whoever gets a broadcast of 1 passes it on as `next` says
- *    \   │   /
- *     ╰─ 4 ─╯
+ * Builds a full mesh of four hosts. `pass(next)` sets the next hops to which each host forwards
+ * broadcasts from host 1.
  */
 function square(cipher: DataCipher = 'none'): {
   network: Network;
@@ -45,7 +44,7 @@ function square(cipher: DataCipher = 'none'): {
 
 const received = (nodes: readonly Node[]): number[] => nodes.map(({ tap }) => tap.frames.length);
 
-test('a broadcast that goes round in circles reaches each host once', () => {
+test('a broadcast caught in a forwarding loop reaches each host only once', () => {
   const { network, nodes, pass } = square();
   pass([[2], [3], [4], [2]]);
   network.capture(nodes[0] as Node, FRAME);
@@ -54,7 +53,7 @@ test('a broadcast that goes round in circles reaches each host once', () => {
   assert.equal(network.drops(nodes[1] as Node)['looping'], 1);
 });
 
-test('what a workload repeats arrives as often as it was sent, also by another way', () => {
+test('identical broadcasts repeated by a workload are all delivered, even after a route change', () => {
   const { network, nodes, pass } = square();
   pass([[2], [3], [4], []]);
   network.capture(nodes[0] as Node, FRAME, FRAME);
@@ -68,10 +67,10 @@ test('what a workload repeats arrives as often as it was sent, also by another w
   assert.deepEqual(received(nodes), [0, 4, 4, 4]);
 });
 
-test('frames that differ in one byte are two frames', () => {
+test('frames that differ in a single byte are not treated as duplicates', () => {
   const { network, nodes, pass } = square();
   pass([[2, 4], [3], [], [3]]);
-  // Both ways lead to 3, which gets each frame once all the same.
+  // Host 3 is reachable over two paths, but must receive each frame only once.
   for (let at = 14; at < FRAME.length; at++) {
     const other = FRAME.slice();
     other[at] = 8;
@@ -82,8 +81,11 @@ test('frames that differ in one byte are two frames', () => {
   assert.deepEqual(received(nodes), [0, sent, sent, sent]);
 });
 
-/** The circle is 2 → 3 → 4 → 2, and frames come from 1. @returns what each node moved. */
-function relayInCircle(cipher: DataCipher, frames: readonly Uint8Array[]) {
+/**
+ * Sends frames from host 1 into the routing loop 2 → 3 → 4 → 2. Returns the number of frames that
+ * each host handled and the number that host 2 dropped as looping.
+ */
+function relayInLoop(cipher: DataCipher, frames: readonly Uint8Array[]) {
   const { network, nodes } = square(cipher);
   const [first] = nodes as [Node];
   const far = network.addNode(5);
@@ -92,7 +94,8 @@ function relayInCircle(cipher: DataCipher, frames: readonly Uint8Array[]) {
   setRoutes(network, [[first, far]]);
   network.capture(far, ethernet(0x88b5, new Uint8Array(60), MAC_B, MAC_ALL));
   network.run(100);
-  // The connection ends, and each of the others believes that the next one knows a way.
+  // Simulate a lost connection to the destination, after which each host routes through the next
+  // host in the loop.
   const peers = new Set(network.nodes.map(({ name }) => name));
   for (const [i, hop] of [2, 3, 4, 2].entries()) {
     const unicast = new Map([[far.name, hop as PeerName]]);
@@ -107,17 +110,17 @@ function relayInCircle(cipher: DataCipher, frames: readonly Uint8Array[]) {
   };
 }
 
-test('a relayed frame goes round in a circle once', () => {
+test('a relayed unicast frame is dropped after one pass around a routing loop', () => {
   const frames = [1, 2, 3].map((value) => ethernet(0x88b5, new Uint8Array(1_400).fill(value)));
-  assert.deepEqual(relayInCircle('none', frames), { moved: [3, 3, 3, 3], dropped: 3 });
+  assert.deepEqual(relayInLoop('none', frames), { moved: [3, 3, 3, 3], dropped: 3 });
 });
 
-test('also if a router on the circle changes it', () => {
-  // A SYN whose checksum is open, and whose segment size is too large for the way.
+test('a looping frame is detected even if a relay rewrites its MSS and checksum', () => {
+  // Build a SYN with a partial checksum and an MSS that exceeds the path MTU.
   const packet = ipv4Packet({ payloadBytes: 24, df: true, protocol: 6 });
   packet.set([0x60, 0x02], 20 + 12);
   packet.set([2, 4, 0xff, 0x00], 40);
   writeU16(packet, 20 + 16, foldSum(checksumAdd(6 + 24, packet, 12, 8)));
   const frame = ethernet(0x0800, packet);
-  assert.deepEqual(relayInCircle('aes-256-gcm', [frame]), { moved: [1, 1, 1, 1], dropped: 1 });
+  assert.deepEqual(relayInLoop('aes-256-gcm', [frame]), { moved: [1, 1, 1, 1], dropped: 1 });
 });

@@ -1,13 +1,16 @@
-/** When the data plane's thread looks again and when it sleeps, under a clock of the test's own. */
+/** Tests when the data plane thread busy-polls and when it sleeps, using a fake clock. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { BusyWait, SPIN_MS } from '../../../../fastdp/io/busy-wait.js';
 
-/** What is waited for comes at given times; a look takes a hundredth of the whole spin. */
+/**
+ * A fake poll(2) whose next event arrives at a preset time. Each non-blocking poll takes 1% of the
+ * busy-poll window.
+ */
 class FakePoll {
   nowMs = 100;
   sleeps = 0;
-  looks = 0;
+  polls = 0;
   yields = 0;
   nextAtMs = Number.POSITIVE_INFINITY;
   readonly wait = new BusyWait({
@@ -19,7 +22,7 @@ class FakePoll {
   });
 
   #poll(timeoutMs: number): number {
-    if (timeoutMs === 0) this.looks++;
+    if (timeoutMs === 0) this.polls++;
     else this.sleeps++;
     const untilMs = this.nowMs + (timeoutMs === 0 ? SPIN_MS / 100 : timeoutMs);
     if (this.nextAtMs > untilMs) {
@@ -30,30 +33,30 @@ class FakePoll {
     return 1;
   }
 
-  /** Waits for something that comes after so long. */
+  /** Waits for an event that arrives after `ms` milliseconds. */
   await(ms: number, hasTraffic = true): void {
     this.nextAtMs = this.nowMs + ms;
     this.wait.wait(500, hasTraffic);
   }
 }
 
-test('who waits for what comes late sleeps at once', () => {
+test('sleeps without busy-polling when events are further apart than the busy-poll window', () => {
   const poll = new FakePoll();
   for (let i = 0; i < 10; i++) poll.await(SPIN_MS * 1.5);
   poll.await(1000);
-  assert.deepEqual([poll.sleeps, poll.looks, poll.yields], [11, 0, 0]);
+  assert.deepEqual([poll.sleeps, poll.polls, poll.yields], [11, 0, 0]);
 });
 
-test('answers to probes keep nobody awake', () => {
+test('probe replies alone do not trigger busy-polling', () => {
   const poll = new FakePoll();
   for (let i = 0; i < 10; i++) {
     poll.await(400, false);
     poll.await(SPIN_MS / 2, false);
   }
-  assert.deepEqual([poll.sleeps, poll.looks], [20, 0]);
+  assert.deepEqual([poll.sleeps, poll.polls], [20, 0]);
 });
 
-test('after one short sleep it looks instead, and lets others have the processor', () => {
+test('starts busy-polling after one short sleep, and yields the CPU between polls', () => {
   const poll = new FakePoll();
   poll.await(SPIN_MS / 2);
   assert.equal(poll.sleeps, 1);
@@ -63,26 +66,26 @@ test('after one short sleep it looks instead, and lets others have the processor
   assert.ok(poll.yields >= 10 * 40, `${poll.yields} yields`);
 });
 
-test('what comes at the very moment costs one look', () => {
+test('an event that is already pending needs only one poll', () => {
   const poll = new FakePoll();
   poll.await(0);
   poll.await(0);
-  assert.deepEqual([poll.sleeps, poll.looks, poll.yields], [1, 1, 0]);
+  assert.deepEqual([poll.sleeps, poll.polls, poll.yields], [1, 1, 0]);
 });
 
-test('three looks in vain end it, and each of them sleeps afterwards', () => {
+test('stops busy-polling after three consecutive misses', () => {
   const poll = new FakePoll();
   poll.await(0);
-  poll.looks = 0;
+  poll.polls = 0;
   for (let i = 0; i < 3; i++) poll.await(50);
   assert.equal(poll.sleeps, 4);
-  const { looks } = poll;
-  assert.ok(looks >= 3 * 90);
+  const { polls } = poll;
+  assert.ok(polls >= 3 * 90);
   for (let i = 0; i < 5; i++) poll.await(50);
-  assert.deepEqual([poll.sleeps, poll.looks], [9, looks]);
+  assert.deepEqual([poll.sleeps, poll.polls], [9, polls]);
 });
 
-test('a look that finds something forgives those in vain', () => {
+test('a successful busy-poll resets the count of misses', () => {
   const poll = new FakePoll();
   poll.await(0);
   for (let i = 0; i < 5; i++) {

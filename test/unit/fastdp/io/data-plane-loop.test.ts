@@ -1,4 +1,4 @@
-/** Rounds of the loop, stepped by hand on a real device and sockets. */
+/** Steps the data plane event loop manually, with a real TAP device and real sockets. */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
@@ -24,7 +24,7 @@ import { addNetns, sysctl, type TestNetns } from '../../sys/netns-lab.js';
 
 const localPeer = 1 as PeerName;
 const NEIGHBOURS = 100;
-/** Of 60,000 bytes each. */
+/** Number of 60,000-byte GSO frames to send. */
 const FRAMES = 4;
 const SEGMENT_BYTES = 2000;
 
@@ -64,7 +64,7 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
   };
   const status = (): SleeveStatus => {
     const requestId = reports.length;
-    // With a command the round also takes frames, so those are counted by the next look.
+    // This iteration also reads frames, so those frames appear only in the next status report.
     step({ type: 'status', requestId });
     const report = reports.findLast((one) => one.type === 'status' && one.requestId === requestId);
     assert.ok(report?.type === 'status');
@@ -73,7 +73,7 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
   return { netns, step, status };
 }
 
-test('no workload speaks for the kernel once its device is gone', async (t) => {
+test('a workload cannot spoof a punt header after the kernel data path is disabled', async (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const { netns, step, status } = await openLoop(t);
   const other = 2 as PeerName;
@@ -101,10 +101,10 @@ test('no workload speaks for the kernel once its device is gone', async (t) => {
   assert.equal(injected(), 1);
 });
 
-test('broadcasts to many neighbours end a round early, and none is lost', async (t) => {
+test('a broadcast to many neighbours ends the loop iteration early without losing frames', async (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   const { netns, step, status } = await openLoop(t);
-  /** Copies sent so far. */
+  /** Returns the total number of frames sent to all neighbours so far. */
   const copies = (): number =>
     status().traffic.reduce((sum, { framesSent }) => sum + framesSent, 0);
   const neighbours = Array.from({ length: NEIGHBOURS }, (_, i) => (i + 2) as PeerName);

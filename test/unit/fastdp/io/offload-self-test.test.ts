@@ -1,5 +1,5 @@
 /**
- * The verdicts over made-up exchanges, then the test itself over the kernel.
+ * Tests the offload self-test, first with simulated packet exchanges and then against real kernels.
  *
  * @tools user-mode-linux
  */
@@ -30,7 +30,7 @@ const flipped = (sent: readonly Bytes[]): Bytes[] => {
   last[last.length - 1] = (last[last.length - 1] as number) ^ 1;
   return out;
 };
-/** A kernel without fault. */
+/** Simulates a correct kernel by completing the checksum of each frame. */
 const completed = (sent: readonly Bytes[]): Bytes[] => {
   const open = new OpenChecksum();
   return copies(sent).map((frame) => {
@@ -46,7 +46,7 @@ function off(offloads: Offloads): OffloadName[] {
   return OFFLOAD_NAMES.filter((name) => !offloads.enabled(name));
 }
 
-test('sockets that change nothing pass; each fault takes away what it belongs to', () => {
+test('the self-test disables only the UDP offload that corrupts, drops or reorders datagrams', () => {
   const good = { cut: copies, joined: copies };
   const cases: [Parameters<typeof judgeUdp>[1], OffloadName[]][] = [
     [good, []],
@@ -72,7 +72,7 @@ test('sockets that change nothing pass; each fault takes away what it belongs to
   assert.deepEqual(asked, [false]);
 });
 
-test('devices that change nothing pass; each fault takes away what it belongs to', () => {
+test('the self-test disables only the TAP offloads affected by a faulty device', () => {
   const good = { toPlain: completed, toCutting: completed };
   const all: OffloadName[] = ['tap-checksum', 'tap-segmentation', 'tap-join', 'tap-udp'];
   const cases: [Parameters<typeof judgeTap>[1], OffloadName[]][] = [
@@ -106,7 +106,7 @@ test('devices that change nothing pass; each fault takes away what it belongs to
   judgeTap(plain, { toPlain: never, toCutting: never });
 });
 
-test('the reason names what is wrong', () => {
+test('a self-test failure reports which packet was lost, truncated or corrupted', () => {
   const sent = makeSegments(false, TCP);
   assert.equal(compare(sent, copies(sent)), null);
   assert.equal(compare(sent, sent.slice(1)), '19 of 20 arrived');
@@ -127,7 +127,7 @@ test('the reason names what is wrong', () => {
   }
 });
 
-test('the kernel of this machine passes, fast, and nothing is left behind', (t) => {
+test('the offload self-test passes on the running kernel and leaks no file descriptors', (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   const here = readlinkSync('/proc/thread-self/ns/net');
   const before = readdirSync('/proc/self/fd').length;
@@ -144,7 +144,7 @@ test('the kernel of this machine passes, fast, and nothing is left behind', (t) 
   assert.equal(readlinkSync('/proc/thread-self/ns/net'), here);
 });
 
-/** Prints which offloads a TAP device uses on the kernel that this runs on. */
+/** A script that prints the status of each offload on the kernel that runs it. */
 const PROGRAM = `
 import { Offloads } from '${new URL('../../../../fastdp/io/offloads.js', import.meta.url)}';
 import { selfTest } from '${new URL('../../../../fastdp/io/offload-self-test.js', import.meta.url)}';
@@ -159,7 +159,7 @@ const TAP_MODULES = [
   ...['net/llc/llc', 'net/802/stp', 'net/bridge/bridge'],
 ];
 
-test('Linux 6.1 goes on without large frames of UDP, and nothing has failed', async (t) => {
+test('on Linux 6.1, TAP UDP segmentation offload is reported as unsupported rather than failed', async (t) => {
   const uml = requireUserModeLinux(t);
   if (uml === null) return;
   const script = [
@@ -167,7 +167,7 @@ test('Linux 6.1 goes on without large frames of UDP, and nothing has failed', as
     `cat > /run/program.mjs <<'END'${PROGRAM}END`,
     `${process.execPath} /run/program.mjs`,
   ];
-  const said = (await uml.run(script.join('\n'), 120_000)).replaceAll('\r', '');
-  assert.ok(said.includes('tap-join false passed the self-test\n'), said);
-  assert.ok(said.includes('tap-udp false requires Linux 6.2 or later\n'), said);
+  const output = (await uml.run(script.join('\n'), 120_000)).replaceAll('\r', '');
+  assert.ok(output.includes('tap-join false passed the self-test\n'), output);
+  assert.ok(output.includes('tap-udp false requires Linux 6.2 or later\n'), output);
 });

@@ -1,4 +1,4 @@
-/** What is disabled with what, and which reason is told. */
+/** Tests the dependencies between offloads and the reason reported for each disabled offload. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -11,7 +11,7 @@ import {
 const enabled = (offloads: Offloads): OffloadName[] =>
   OFFLOAD_NAMES.filter((name) => offloads.enabled(name));
 
-test('what is disabled takes away what needs it, and nothing has failed', () => {
+test('disabling an offload also disables its dependents, without marking them as failed', () => {
   const cases: [DataPathPart[], OffloadName[]][] = [
     [[], [...OFFLOAD_NAMES]],
     [['busy-poll', 'directed-arp'], [...OFFLOAD_NAMES]],
@@ -26,7 +26,7 @@ test('what is disabled takes away what needs it, and nothing has failed', () => 
   }
 });
 
-test('the first reason stays, and what depends on a failed offload fails with it', () => {
+test('an offload keeps its first recorded reason, and a failure propagates to dependent offloads', () => {
   const offloads = new Offloads(['udp-gro', 'tap-join']);
   offloads.fail('udp-gro', 'never seen');
   offloads.confirm('udp-gro', 'never seen');

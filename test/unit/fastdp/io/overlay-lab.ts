@@ -1,9 +1,9 @@
 /**
- * Two hosts with an overlay each, in this process, without the mesh: what the mesh would say is
- * said by the test.
+ * Test fixture that runs the overlays of two hosts in this process. There is no mesh control plane:
+ * the fixture supplies routes and keys and relays control messages.
  *
  *   workload 1 ═ bridge ─ TAP [overlay 1] ── UDP ── [overlay 2] TAP ─ bridge ═ workload 2
- *   10.32.0.1                  10.8.0.1     cable    10.8.0.2                  10.32.0.2
+ *   10.32.0.1                  10.8.0.1     veth     10.8.0.2                  10.32.0.2
  */
 import type { TestContext } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -17,10 +17,10 @@ import { addNetns, cable, type TestNetns } from '../../sys/netns-lab.js';
 
 const INNER_MTU = 1376;
 
-/** For both hosts. */
+/** Options that apply to both hosts. */
 export interface PairOptions {
   readonly disabled?: readonly DataPathPart[];
-  /** Of the cable between them; 4 unless given. */
+  /** Address family of the underlay link. Defaults to IPv4. */
   readonly underlay?: Family;
 }
 
@@ -57,7 +57,7 @@ export function putOnBridge(host: TestNetns, port: string): void {
   host.ip('link', 'set', port, 'mtu', String(INNER_MTU), 'master', 'weave', 'up');
 }
 
-/** Two hosts whose overlays are established with each other. */
+/** Creates two hosts and waits until their overlay connection is established. */
 export async function addPair(
   t: TestContext,
   sessionKey: Uint8Array | null,
@@ -109,7 +109,10 @@ export async function addPair(
   return pair;
 }
 
-/** As the session does it: both ends have a new key before one of them seals with it. */
+/**
+ * Rekeys the connection the way a session does: both sides install the new key before either
+ * encrypts with it.
+ */
 export async function renewKeys(pair: readonly LabHost[], epoch: number): Promise<void> {
   for (const { overlay } of pair) overlay.renewKey(1, epoch, new Uint8Array(32).fill(epoch));
   const isReady = ({ events }: LabHost): boolean =>
@@ -118,7 +121,7 @@ export async function renewKeys(pair: readonly LabHost[], epoch: number): Promis
   for (const { overlay } of pair) overlay.useNewKey(1);
 }
 
-/** Polls until the condition holds; fails after ten seconds. */
+/** Polls until the condition is true. Throws after ten seconds. */
 export async function waitFor(condition: () => boolean, what: string): Promise<void> {
   const deadline = performance.now() + 10_000;
   while (!condition()) {

@@ -1,5 +1,5 @@
 /**
- * The data plane's thread with real devices and sockets; see overlay-lab.ts for the topology.
+ * Tests the data plane thread with real devices and sockets. See overlay-lab.ts for the topology.
  *
  * @tools aegis
  */
@@ -41,11 +41,11 @@ import {
 const localPeer = 1 as PeerName;
 const modules = { log: silentLogger };
 
-function hasAll(t: TestContext): boolean {
+function hasPrerequisites(t: TestContext): boolean {
   return requireTun(t) && requireNetns(t) && requireTool(t, 'ping');
 }
 
-/** Runs a program in a namespace. @returns exit code and what it printed. */
+/** Runs a command in a network namespace and returns its exit code and combined output. */
 async function run(netns: TestNetns, ...command: string[]): Promise<[number | null, string]> {
   const child = spawn('ip', ['netns', 'exec', netns.name, ...command], { timeout: 40_000 });
   let text = '';
@@ -56,7 +56,10 @@ async function run(netns: TestNetns, ...command: string[]): Promise<[number | nu
 }
 
 const MEGABYTES = searchSize(10, 30);
-/** Sends a known pattern to whoever connects, and prints the hash of what it sends. */
+/**
+ * A TCP server script that sends a known pattern to its client and prints the SHA-256 hash of the
+ * data.
+ */
 const SENDER = `
 const hash = require('node:crypto').createHash('sha256');
 require('node:net').createServer((socket) => {
@@ -75,9 +78,15 @@ require('node:net').connect(7000, '10.32.0.1')
   .on('data', (data) => hash.update(data))
   .on('end', () => console.log(hash.digest('hex')));`;
 
-/** Longer than a datagram is on its way: each key opens until the next but one comes. */
+/**
+ * Interval between rekeys. It must exceed the transit time of a datagram, because a key is
+ * discarded after two more rekeys.
+ */
 const KEY_MS = 250;
-/** Every cipher, and each switch by itself; e2e/overlay/engines turns all off. */
+/**
+ * Covers every cipher, and every offload disabled individually. e2e/overlay/engines disables all
+ * offloads together.
+ */
 const VARIANTS: readonly (PairOptions & { cipher: DataCipher; changesKeys?: boolean })[] = [
   ...ALL_CIPHERS.map((cipher) => ({ cipher })),
   { cipher: 'aegis-256' },
@@ -86,7 +95,7 @@ const VARIANTS: readonly (PairOptions & { cipher: DataCipher; changesKeys?: bool
   ...ALL_CIPHERS.map((cipher) => ({ cipher, underlay: 6 as const })),
 ];
 
-/** A stream from the first host to the second, which must arrive as they were. */
+/** Sends a TCP stream from the first host to the second and checks that it arrives intact. */
 async function transfer(t: TestContext, a: LabHost, b: LabHost): Promise<void> {
   const inside = ['netns', 'exec', a.workload.name, process.execPath, '-e', SENDER];
   const sender = spawn('ip', inside, { timeout: 40_000 });
@@ -97,7 +106,10 @@ async function transfer(t: TestContext, a: LabHost, b: LabHost): Promise<void> {
   assert.equal(received, String((await sent)[0]));
 }
 
-/** Large frames of UDP are read and written whole if `isSplit` and `isJoined` say so. */
+/**
+ * Exchanges UDP GSO traffic. `isSplit` and `isJoined` specify whether TAP reads and writes are
+ * expected to carry whole GSO frames.
+ */
 async function exchangeUdp(
   t: TestContext,
   a: LabHost,
@@ -120,12 +132,12 @@ async function exchangeUdp(
 }
 
 for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIANTS) {
-  const changes = changesKeys ? ', while keys change' : '';
+  const changes = changesKeys ? ', while rekeying' : '';
   const off = disabled.length === 0 ? '' : `, without ${disabled.join(', ')}`;
   const over = underlay === 4 ? '' : `, over IPv${underlay}`;
-  const name = `ping, a TCP stream and UDP between two hosts, cipher ${cipher}${changes}${off}${over}`;
+  const name = `carries ping, TCP and UDP between two hosts with cipher ${cipher}${changes}${off}${over}`;
   test(name, { timeout: 60_000 }, async (t) => {
-    if (!hasAll(t) || !requireIpv6(t, underlay)) return;
+    if (!hasPrerequisites(t) || !requireIpv6(t, underlay)) return;
     if (cipher === 'aegis-256' && !requireAegis(t)) return;
     const key = cipher === 'none' ? null : new Uint8Array(32).fill(5);
     const [a, b] = await addPair(t, key, cipher, { disabled, underlay });
@@ -153,7 +165,7 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
     }
     const segments = left.traffic[0]?.framesSent as number;
     assert.ok(segments >= (MEGABYTES * 1e6) / 1376);
-    // Large frames are read and written whole, and datagrams share messages, unless switched off.
+    // Each enabled offload must at least halve the number of TAP reads, TAP writes or UDP sends.
     const uses = (...names: OffloadName[]): boolean =>
       !names.some((name) => disabled.includes(name));
     const isSplit = uses('tap-checksum', 'tap-segmentation');
@@ -171,12 +183,12 @@ for (const { cipher, changesKeys = false, disabled = [], underlay = 4 } of VARIA
   });
 }
 
-test('TCP passes although the network loses what the kernel cuts late', {
+test('TCP keeps working when the underlay drops UDP GSO batches', {
   timeout: 60_000,
 }, async (t) => {
-  if (!hasAll(t) || !requireTool(t, 'nft')) return;
+  if (!hasPrerequisites(t) || !requireTool(t, 'nft')) return;
   const [a, b] = await addPair(t, new Uint8Array(32).fill(5), 'aes-256-gcm');
-  // Between namespaces a group stays one packet, which no real link would carry.
+  // A GSO batch crosses a veth pair as one oversized packet, so a length filter drops only batches.
   const hook = '{ type filter hook prerouting priority 0; }';
   const drop = 'meta l4proto udp meta length > 3000 drop';
   const rules = `add table ip t; add chain ip t c ${hook}; add rule ip t c ${drop}`;
@@ -192,10 +204,10 @@ test('TCP passes although the network loses what the kernel cuts late', {
   await transfer(t, a, b);
 });
 
-test('a deleted device is told, made anew, and carries traffic again', {
+test('a deleted TAP device is reported, recreated and carries traffic again', {
   timeout: 60_000,
 }, async (t) => {
-  if (!hasAll(t)) return;
+  if (!hasPrerequisites(t)) return;
   const [a, b] = await addPair(t, new Uint8Array(32).fill(5), 'aes-256-gcm');
   const seen: DeviceEvent[] = [];
   a.overlay.onDeviceEvent = (event) => {
@@ -204,7 +216,7 @@ test('a deleted device is told, made anew, and carries traffic again', {
   };
   a.host.ip('link', 'del', 'wtap');
   await waitFor(() => seen.some((event) => event.type === 'tap-opened'), 'a new device');
-  // The kernel sets it down first, which a frame may find.
+  // The kernel brings the device down before deleting it, so a `tap-down` event may come first.
   assert.deepEqual(
     seen.find(({ type }) => type !== 'tap-down'),
     { type: 'tap-lost', code: 'EBADFD' },
@@ -220,16 +232,16 @@ test('a deleted device is told, made anew, and carries traffic again', {
   await waitFor(() => seen.at(-1)?.type === 'tap-up', 'tap-up');
 });
 
-test('a start that fails says why and leaves nothing open', async (t) => {
-  if (!hasAll(t)) return;
+test('a failed overlay start reports the cause and releases its port and device', async (t) => {
+  if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
-  const holder = withNetns(netns.path, () => UdpPair.open({ port: 6783 }));
+  const portOwner = withNetns(netns.path, () => UdpPair.open({ port: 6783 }));
   await assert.rejects(SleeveOverlay.start(options, modules), {
     code: 'udp-port-in-use',
     message: 'UDP 0.0.0.0:6783: address already in use',
   });
-  holder.close();
+  portOwner.close();
   const nowhere = { ...options, netnsPath: '/run/netns/no-such-name' };
   await assert.rejects(SleeveOverlay.start(nowhere, modules), { code: 'ENOENT' });
   netns.ip('link', 'add', 'other', 'type', 'bridge');
@@ -243,8 +255,8 @@ test('a start that fails says why and leaves nothing open', async (t) => {
   await assert.rejects(SleeveOverlay.start(second, modules), { message: /in use by another/ });
 });
 
-test('after close the port is free and every call is harmless', async (t) => {
-  if (!hasAll(t)) return;
+test('closing the overlay frees the UDP port and makes later calls safe', async (t) => {
+  if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
   for (let round = 0; round < 2; round++) {
@@ -262,8 +274,8 @@ test('after close the port is free and every call is harmless', async (t) => {
   }
 });
 
-test('nonsense commands and a bad address do not disturb the loop', async (t) => {
-  if (!hasAll(t)) return;
+test('commands for unknown connections and an invalid address do not crash the event loop', async (t) => {
+  if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
   const overlay = await SleeveOverlay.start(options, modules);
@@ -293,8 +305,8 @@ test('nonsense commands and a bad address do not disturb the loop', async (t) =>
   assert.equal((await overlay.status()).io.loopErrors, 0);
 });
 
-test('a start waits for leave to open the device, and is cancelled if that is refused', async (t) => {
-  if (!hasAll(t)) return;
+test('the overlay opens its TAP device only after `openAfter` resolves, and fails to start if it rejects', async (t) => {
+  if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'g');
   const options = { localPeer, port: 6783, tapName: 'weave-tap', netnsPath: netns.path };
   const refused = Promise.reject(new Error('no bridge'));

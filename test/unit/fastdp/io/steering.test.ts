@@ -1,4 +1,7 @@
-/** The program that chooses a queue of the TAP device, run by the kernel over single frames. */
+/**
+ * Tests the eBPF program that selects the TAP queue for a frame, by running it in the kernel on
+ * individual frames.
+ */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { concatBytes } from '../../../../core/bytes.js';
@@ -18,24 +21,27 @@ import { requireBpf } from '../../../support/requirements.js';
 const [A, B] = [NAME_A as PeerName, NAME_B as PeerName];
 const FLOWS = 240;
 
-function rig(t: TestContext) {
+function setUp(t: TestContext) {
   const steering = new Steering();
   t.after(() => steering.close());
   const macs = new SharedMacs(A, steering.handles);
   macs.placed(MAC_A, A);
   macs.placed(MAC_B, B);
-  // A test run takes an Ethernet header off, which the device doesn't.
+  // BPF_PROG_TEST_RUN strips an Ethernet header, unlike the TAP device, so prepend a dummy one.
   const queueOf = (frame: Uint8Array): number =>
     steering.program.test(concatBytes(new Uint8Array(14), frame)).result;
   return { steering, macs, queueOf };
 }
 
-/** UDP from this host; Linux gives clients even ports. */
-function flow(family: 4 | 6, index: number, isAnswer = false): Uint8Array {
+/**
+ * Builds a UDP frame of the given flow. Client ports are even, like the ephemeral ports that Linux
+ * picks.
+ */
+function flow(family: 4 | 6, index: number, isReply = false): Uint8Array {
   const packet = family === 4 ? ipv4Packet({ payloadBytes: 30, df: true }) : ipv6Packet(30);
   const [addressesAt, bytes] = family === 4 ? [12, 4] : [8, 16];
   const view = new DataView(packet.buffer, packet.byteOffset);
-  const [client, server] = isAnswer ? [1, 0] : [0, 1];
+  const [client, server] = isReply ? [1, 0] : [0, 1];
   packet.fill(7, addressesAt, addressesAt + 2 * bytes);
   packet[addressesAt + client * bytes + bytes - 1] = 1;
   view.setUint16(addressesAt + 2 * bytes + 2 * client, 40_000 + 2 * index);
@@ -43,9 +49,9 @@ function flow(family: 4 | 6, index: number, isAnswer = false): Uint8Array {
   return ethernet(family === 4 ? 0x0800 : 0x86dd, packet, MAC_A, MAC_B);
 }
 
-test('flows are spread over the lanes that work, and answers take the same one', (t) => {
+test('flows are spread across the working lanes, and replies use the same lane as requests', (t) => {
   if (!requireBpf(t)) return;
-  const { steering, queueOf } = rig(t);
+  const { steering, queueOf } = setUp(t);
   for (const lanes of [[], [1], [1, 2, 3], [3, 1], []]) {
     for (const lane of [3, 1, 2]) steering.setLane(B, lane, lanes.includes(lane));
     for (const family of [4, 6] as const) {
@@ -63,9 +69,9 @@ test('flows are spread over the lanes that work, and answers take the same one',
   }
 });
 
-test('everything else stays with the first data plane', (t) => {
+test('frames other than TCP or UDP unicast from a local to a remote MAC go to queue 0', (t) => {
   if (!requireBpf(t)) return;
-  const { steering, macs, queueOf } = rig(t);
+  const { steering, macs, queueOf } = setUp(t);
   steering.setLane(B, 1, true);
   const inLane = (family: 4 | 6): Uint8Array =>
     Array.from({ length: FLOWS }, (_, index) => flow(family, index)).find(queueOf) as Uint8Array;

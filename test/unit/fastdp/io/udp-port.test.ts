@@ -1,4 +1,4 @@
-/** The port of the data plane with real sockets of both families. */
+/** Tests the data plane's UDP port with real IPv4 and IPv6 sockets. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { type Family, parseIp } from '../../../../core/ip.js';
@@ -27,7 +27,7 @@ function send(port: UdpPort, bytes: number, fill: number, way: Way, connId: numb
   port.commit(bytes, bytes, way, true, connId);
 }
 
-test('a stream for hosts of both families is one message for each, in order', (t) => {
+test('interleaved datagrams to IPv4 and IPv6 hosts are sent as one ordered batch per host', (t) => {
   if (!requireIpv6(t)) return;
   const port = new UdpPort([open(t, 4), open(t, 6)]);
   const hosts = ([4, 4, 6, 6] as const).map((family) => open(t, family));
@@ -52,7 +52,7 @@ test('a stream for hosts of both families is one message for each, in order', (t
   }
 });
 
-test('what is too large is told with the path MTU of its family', (t) => {
+test('an oversized datagram is reported as EMSGSIZE with the path MTU of its route', (t) => {
   if (!requireNetns(t) || !requireIpv6(t)) return;
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
   cable(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24', 1400);

@@ -1,5 +1,5 @@
 /**
- * The data plane on a host that has started with `ipv6.disable=1`, in user-mode Linux.
+ * Tests the data plane in user-mode Linux on a host with IPv6 disabled (`ipv6.disable=1`).
  *
  * @tools user-mode-linux
  * @suite full
@@ -27,7 +27,7 @@ overlay.prepare({ ...common, ...clear, connId: 1, localIp: '192.0.2.1', remoteIp
 overlay.prepare({ ...common, ...clear, connId: 2, localIp: 'fd00::1', remoteIp: 'fd00::2' });
 `;
 
-test('a host without IPv6 says so once and goes on with IPv4', async (t) => {
+test('a host without IPv6 logs one notice and continues over IPv4', async (t) => {
   const uml = requireUserModeLinux(t);
   if (uml === null) return;
   const modules = ['lib/crc-ccitt.ko', 'drivers/net/tun.ko', 'net/ipv6/ipv6.ko disable=1'];
@@ -36,8 +36,8 @@ test('a host without IPv6 says so once and goes on with IPv4', async (t) => {
     `cat > /run/program.mjs <<'END'${PROGRAM}END`,
     `${process.execPath} /run/program.mjs 2>&1`,
   ];
-  const said = (await uml.run(script.join('\n'), TIMEOUT_MS)).replaceAll('\r', '');
-  const lines = said.split('\n').filter((line) => /^(log|failed|faults)/.test(line));
+  const output = (await uml.run(script.join('\n'), TIMEOUT_MS)).replaceAll('\r', '');
+  const lines = output.split('\n').filter((line) => /^(log|failed|faults)/.test(line));
   assert.deepEqual(
     lines,
     [
@@ -45,6 +45,6 @@ test('a host without IPv6 says so once and goes on with IPv4', async (t) => {
       'failed no-udp-socket',
       'faults: 0',
     ],
-    said,
+    output,
   );
 });

@@ -1,6 +1,6 @@
 /**
- * The kernel's programs between two hosts, without a router: what they forward, what they hand up
- * and what they refuse.
+ * Tests the eBPF data path between two hosts, without a router process. Checks which frames the
+ * programs forward, punt to the TAP device or drop.
  *
  *   pod a ── bridge ── vxlan ── 192.0.2.1 ══ 192.0.2.2 ── vxlan ── bridge ── pod b
  *                        │       or fd00::1 ══ fd00::2       │
@@ -52,7 +52,7 @@ import { addNetns, cable, sysctl, type TestNetns } from '../../sys/netns-lab.js'
 
 const PORT = 6784;
 const UNDERLAYS = { 4: '192.0.2.', 6: 'fd00::' } as const;
-/** The path, with a frame that just fits an underlay of 1,500. */
+/** Largest inner frame that fits an underlay MTU of 1,500, by address family. */
 const MAX_FRAME_BYTES = { 4: 1464, 6: 1444 } as const;
 const SHORT_A = 0x011;
 const SHORT_B = 0x022;
@@ -128,7 +128,7 @@ function connect(a: Side, b: Side): void {
   b.addresses.setAddress(a.mac, SHORT_A);
 }
 
-/** @returns how many of three were answered. */
+/** Sends three pings and returns the number of replies. */
 function pings(from: Side, to: number, ...options: string[]): number {
   const arguments_ = ['-c3', '-i0.05', '-W1', ...options, `10.40.0.${to}`];
   try {
@@ -139,7 +139,7 @@ function pings(from: Side, to: number, ...options: string[]): number {
   }
 }
 
-/** @returns how many an interface has received. */
+/** Returns the number of frames that an interface has received. */
 function framesOf(netns: TestNetns, name: string): number {
   return withNetns(netns.path, () => {
     const netlink = new RouteNetlink();
@@ -161,7 +161,7 @@ function readFrames({ tap }: Pick<Side, 'tap'>): Uint8Array[] {
 
 for (const family of [4, 6] as const) {
   const over = `over IPv${family}`;
-  test(`known addresses pass in the kernel, anything else reaches the router, ${over}`, (t) => {
+  test(`the kernel forwards frames for known MACs and punts the rest to the router, ${over}`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     assert.equal(pings(a, 2), 0, 'nothing is known yet');
@@ -180,14 +180,14 @@ for (const family of [4, 6] as const) {
     assert.ok(!a.addresses.takeSeen(b.mac));
   });
 
-  test(`frames leave from the address of the connection, not from the first one, ${over}`, (t) => {
+  test(`VXLAN packets use the connection's source address on a host with several addresses, ${over}`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     if (Number.parseInt(release(), 10) < 6) return t.skip('needs Linux 6');
     const [a, b] = twoSides(t, family);
     connect(a, b);
     const second = parseIp(`${UNDERLAYS[family]}9`);
     addUnderlayAddress(a.host, second);
-    // The kernel prefers another one of the two in each family.
+    // Try both addresses, because the kernel's default choice differs between IPv4 and IPv6.
     for (const ip of [second, a.ip]) {
       const vni = makeVni(SHORT_A, SHORT_B);
       a.tables.setRoute(SHORT_B, { ...routeTo(a, b), localIp: ip });
@@ -198,7 +198,7 @@ for (const family of [4, 6] as const) {
     }
   });
 
-  test(`what is in the tables is read again, ${over}`, (t) => {
+  test(`routes and allowed senders can be read back from the eBPF maps, ${over}`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
@@ -209,7 +209,7 @@ for (const family of [4, 6] as const) {
     assert.equal(pings(a, 2), 0);
   });
 
-  test(`frames of a new address, or one that has moved, go to the router with their origin, ${over}`, (t) => {
+  test(`frames from a new or moved MAC are punted to the router with their VNI, ${over}`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
@@ -226,13 +226,13 @@ for (const family of [4, 6] as const) {
     assert.equal(readFrames(b).length, 3);
   });
 
-  test(`strangers are refused and counted, ${over}`, (t) => {
+  test(`VXLAN packets from unknown senders are dropped and counted, ${over}`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
     const vni = makeVni(SHORT_A, SHORT_B);
     const second = parseIp(`${UNDERLAYS[family]}9`);
-    // A second address of the same peer, which is then given up.
+    // Adding and removing a second address of the peer must not affect its first address.
     b.tables.allow({ remoteIp: second, vni }, SHORT_A);
     assert.equal(pings(a, 2), 3);
     b.tables.refuse({ remoteIp: second, vni });
@@ -243,7 +243,7 @@ for (const family of [4, 6] as const) {
     assert.equal(readFrames(b).length, 0);
   });
 
-  test(`what does not fit the path goes to the router, large TCP frames by their segments, ${over}`, (t) => {
+  test(`frames above the path MTU are punted, and TCP GSO frames are checked by segment size, ${over}`, (t) => {
     if (!requireTun(t) || !requireBpf(t) || !requireTool(t, 'socat')) return;
     const [a, b] = twoSides(t, family);
     connect(a, b);
@@ -252,7 +252,8 @@ for (const family of [4, 6] as const) {
     assert.equal(pings(a, 2, '-s', `${1000 - 28}`), 3);
     assert.equal(pings(a, 2, '-s', `${1000 - 27}`), 0);
     assert.equal(readFrames(a).length, 3);
-    // A path for exactly the pod's MTU takes full segments, though their headers are long.
+    // A path that exactly fits the pod's MTU must carry full-sized TCP segments, including their
+    // options.
     const stream = (): number => {
       const received = execFileSync('bash', [
         '-c',
@@ -269,16 +270,16 @@ for (const family of [4, 6] as const) {
 }
 
 for (const [family, header] of [
-  // Type of service 0, don't fragment, 64 hops, UDP; identification and checksum differ.
+  // TOS 0, DF set, TTL 64, protocol UDP. The IP ID and checksum vary.
   [4, /^45000086....40004011....c0000201c0000202$/],
-  // No flow label, 114 bytes, UDP, 64 hops.
+  // No flow label, payload length 114, next header UDP, hop limit 64.
   [6, /^6000000000721140(fd00(0000){6}000[12]){2}$/],
 ] as const) {
-  test(`a frame looks like this on the wire over IPv${family}`, (t) => {
+  test(`a VXLAN packet has the expected wire format over IPv${family}`, (t) => {
     if (!requireTun(t) || !requireBpf(t)) return;
     const a = addSide(t, 'a', 1, family);
-    const card = withNetns(a.host.path, () => Tap.open({ name: 'eth0' }));
-    t.after(() => card.close());
+    const nic = withNetns(a.host.path, () => Tap.open({ name: 'eth0' }));
+    t.after(() => nic.close());
     a.host.ip('link', 'set', 'eth0', 'up');
     addUnderlayAddress(a.host, a.ip);
     const remoteIp = parseIp(`${UNDERLAYS[family]}2`);
@@ -293,24 +294,25 @@ for (const [family, header] of [
     a.pod.ip('neigh', 'add', '10.40.0.2', 'lladdr', '02:00:00:00:00:02', 'dev', 'eth0');
     pings(a, 2);
     const [ipBytes, udpBytes] = [family === 4 ? 20 : 40, 8];
-    const packets = readFrames({ tap: card }).map((frame) => Buffer.from(frame.subarray(14)));
+    const packets = readFrames({ tap: nic }).map((frame) => Buffer.from(frame.subarray(14)));
     const packet = packets.find((one) => one.readUInt16BE(ipBytes + 2) === PORT) as Buffer;
     assert.match(packet.toString('hex', 0, ipBytes), header);
     const datagram = packet.subarray(ipBytes);
     const payload = datagram.subarray(udpBytes);
     assert.equal(payload.toString('hex', 0, 8), '0800000002201100');
-    // The inner frame is the ping.
+    // The inner frame is the ICMP echo request.
     assert.equal(payload.toString('hex', 8, 8 + 14), '0200000000020200000000010800');
     assert.equal(payload.length, 8 + 98);
     const ends = { from: a.ip, to: remoteIp };
     const complete = udp(ends, [datagram.readUInt16BE(0), PORT], payload);
-    // Over IPv4 none is needed, over IPv6 the kernel of the other end refuses such packets.
+    // The UDP checksum is zero over IPv4. Over IPv6 it is required, or the receiving kernel drops
+    // the packet.
     if (family === 4) complete.writeUInt16BE(0, 6);
     assert.deepEqual(datagram, complete);
   });
 }
 
-test('the bridge receives what the router writes', (t) => {
+test('frames that the router writes to the TAP device reach the bridge', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
@@ -325,11 +327,11 @@ test('the bridge receives what the router writes', (t) => {
   assert.equal(a.tables.traffic(SHORT_B).framesReceived, before + 1, 'the pod has answered it');
 });
 
-test('nobody gets in from an address that no neighbour has', (t) => {
+test('drops VXLAN packets from unspecified or unknown source addresses', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
-  // Short ids begin with 0.
+  // 0 is a valid short ID, so it must not match an unknown sender.
   b.addresses.setAddress(a.mac, 0);
   sysctl(b.host.name, 'net.ipv6.conf.eth0.disable_ipv6', '0');
   b.host.ip('addr', 'add', 'fd00::2/64', 'dev', 'eth0', 'nodad');
@@ -341,7 +343,7 @@ test('nobody gets in from an address that no neighbour has', (t) => {
   const before = framesOf(b.pod, 'eth0');
   const overIpv4 = { from: '0.0.0.0', to: '255.255.255.255' };
   const overIpv6 = { from: 'fd00::1', to: 'fd00::2' };
-  const nameless = { from: '::', to: 'fd00::2' };
+  const unspecified = { from: '::', to: 'fd00::2' };
   for (const packet of [
     ethernet(
       toAll,
@@ -356,7 +358,7 @@ test('nobody gets in from an address that no neighbour has', (t) => {
     ethernet(
       toAll,
       EtherType.ipv6,
-      ipv6(nameless, Protocol.udp, udp(nameless, [9, PORT], payload)),
+      ipv6(unspecified, Protocol.udp, udp(unspecified, [9, PORT], payload)),
     ),
   ]) {
     const refusedBefore = refused();
@@ -367,18 +369,21 @@ test('nobody gets in from an address that no neighbour has', (t) => {
   assert.equal(readFrames(b).length, 0);
 });
 
-test('a large frame of tiny segments, which only a forger sends, goes to the router', (t) => {
+test('a crafted GSO frame with tiny segments is punted to the router', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
-  const forger = withNetns(a.host.path, () => Tap.open({ name: 'forger', offloads: true }));
-  t.after(() => forger.close());
+  const attacker = withNetns(a.host.path, () => Tap.open({ name: 'forger', offloads: true }));
+  t.after(() => attacker.close());
   a.host.ip('link', 'set', 'forger', 'master', 'weave', 'up');
   const ips = { from: '10.40.0.3', to: '10.40.0.2' };
   const macs = { from: '02:00:00:00:00:03', to: '02:00:00:00:00:02' };
   const packet = ipv4(ips, Protocol.tcp, tcp(ips, [9, 9], Buffer.alloc(1200)));
   const frame = ethernet(macs, EtherType.ipv4, packet);
-  /** @returns frames sent to the other host by then. */
+  /**
+   * Injects the frame with the given segment size and returns the total number of frames forwarded
+   * to the other host.
+   */
   const send = (segmentBytes: number): number => {
     const memory = new Memory(VNET_HEADER_BYTES + frame.length);
     memory.bytes.set([NEEDS_CHECKSUM, GSO_TCPV4]);
@@ -387,7 +392,7 @@ test('a large frame of tiny segments, which only a forger sends, goes to the rou
     memory.setShort(VnetField.checksumStart, 34);
     memory.setShort(VnetField.checksumOffset, 16);
     memory.bytes.set(frame, VNET_HEADER_BYTES);
-    assert.equal(forger.write(memory.address, memory.bytes.length), memory.bytes.length);
+    assert.equal(attacker.write(memory.address, memory.bytes.length), memory.bytes.length);
     return a.tables.traffic(SHORT_B).framesSent;
   };
   assert.ok(send(600) > 0);
@@ -397,7 +402,7 @@ test('a large frame of tiny segments, which only a forger sends, goes to the rou
   assert.ok(readFrames(a).length > 0);
 });
 
-test('the TAP device is an ordinary port again when the kernel no longer forwards', (t) => {
+test('the TAP device works as a normal bridge port after the kernel data path is removed', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const side = addSide(t, 'a', 1);
   const received = (): number => framesOf(side.pod, 'eth0');
@@ -414,7 +419,7 @@ test('the TAP device is an ordinary port again when the kernel no longer forward
   }
 });
 
-test('device, programs and maps are there for the next router, until they are removed', (t) => {
+test('the VXLAN device, eBPF programs and maps survive a router restart until they are removed', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
@@ -441,7 +446,7 @@ test('device, programs and maps are there for the next router, until they are re
   assert.throws(() => a.host.ip('link', 'show', 'vethwe-vxlan'));
 });
 
-test('a version that knows filters only removes the device and does not take it over', (t) => {
+test('an older version that supports only tc filters cannot adopt a device that uses tcx', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const { host, device } = addSide(t, 'a', 1);
   withNetns(host.path, () => {
@@ -450,12 +455,13 @@ test('a version that knows filters only removes the device and does not take it 
     const program = BpfProgram.load('weave_out', code);
     t.after(() => program.close());
     assert.throws(() => attachFilter(device.index, 'out', program), /EINVAL/);
-    // It could not take this one away, and all that it writes to the TAP device would be lost.
+    // An older version could not detach a tcx program from the TAP device, and would lose every
+    // frame it writes.
     assert.deepEqual(tcxPrograms(libc.ifNameToIndex('vethwe-tap'), 'in'), []);
   });
 });
 
-test('what other software does to the device is undone', (t) => {
+test('repair() restores detached eBPF programs and a changed device MTU', (t) => {
   if (!requireTun(t) || !requireBpf(t)) return;
   const [a, b] = twoSides(t);
   connect(a, b);
@@ -476,7 +482,7 @@ test('what other software does to the device is undone', (t) => {
   assert.equal(repair(), null);
 });
 
-test('where a card may corrupt packets inside VXLAN, the kernel completes their checksums', (t) => {
+test('disables VXLAN checksum offload when the NIC driver is known to corrupt checksums', (t) => {
   if (!requireBpf(t) || !requireTun(t) || !requireTool(t, 'ip')) return;
   const [a, b] = twoSides(t);
   connect(a, b);
@@ -492,7 +498,7 @@ test('where a card may corrupt packets inside VXLAN, the kernel completes their 
     });
   const isOffloaded = (): boolean =>
     withNetns(a.host.path, () => completesChecksums('vethwe-vxlan'));
-  // The cable between the two hosts stands for the card.
+  // The veth pair between the hosts stands in for the faulty NIC.
   assert.equal(avoid(PORT, 'vmxnet3'), null);
   assert.equal(avoid(4789, 'veth'), null, 'every card knows the standard port');
   assert.equal(isOffloaded(), true);
@@ -502,7 +508,7 @@ test('where a card may corrupt packets inside VXLAN, the kernel completes their 
   assert.equal(pings(a, 2), 3);
 });
 
-test('the device that Weave Net 2 has left makes room, one of other software is named', (t) => {
+test('replaces a leftover Weave Net 2 VXLAN device, but reports a port conflict with any other device', (t) => {
   if (!requireBpf(t) || !requireTun(t) || !requireTool(t, 'ip')) return;
   const host = addNetns(t, 'left');
   const device = (name: string, ...options: string[]): void => {

@@ -1,6 +1,6 @@
 /**
- * Two ends of a path through the kernel, with a fake clock and tables in memory: when it is used,
- * when it is left, and what stays when a connection ends.
+ * Tests both ends of a kernel (VXLAN) path with a fake clock and in-memory maps. Covers when the
+ * path is used, when it is abandoned, and what remains after the connection closes.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -29,7 +29,7 @@ const SHORT: ReadonlyMap<PeerName, number> = new Map([
 ]);
 const ipOf = (peer: PeerName): Ip => parseIp(`192.0.2.${peer}`);
 const ipv6Of = (peer: PeerName): Ip => parseIp(`2001:db8::${peer}`);
-const NOBODY = parseIp('0.0.0.0');
+const UNSPECIFIED_IP = parseIp('0.0.0.0');
 
 class Tables implements PathTables {
   readonly routes = new Map<number, KernelRoute>();
@@ -54,7 +54,7 @@ class Tables implements PathTables {
   }
 
   expectHeartbeats(uid: bigint): void {
-    this.noted.set(uid, { count: 0, remoteIp: NOBODY, rest: new Uint8Array(8) });
+    this.noted.set(uid, { count: 0, remoteIp: UNSPECIFIED_IP, rest: new Uint8Array(8) });
   }
 
   ignoreHeartbeats(uid: bigint): void {
@@ -76,17 +76,19 @@ interface End {
   paths: KernelPaths;
   readonly events: OverlayEvent[];
   readonly other: () => End;
-  /** Heartbeats and frames that leave from here and are longer than this are lost. */
-  passes: number;
-  /** Its workloads send short frames all the time, or one for each that comes. */
+  /** Largest frame, in bytes, that this host can send without loss. 0 drops everything. */
+  maxDeliveredBytes: number;
+  /**
+   * Workload behaviour: send small frames continuously, reply to each received frame, or stay idle.
+   */
   workloads: 'send' | 'answer' | 'idle';
-  /** Its router does nothing, while its kernel goes on. */
-  standsStill: boolean;
+  /** Whether the router process is stalled. The kernel keeps forwarding. */
+  isStalled: boolean;
   heartbeatsSent: number;
-  isOriginal: boolean;
+  isLegacy: boolean;
 }
 
-/** Two hosts with one connection, and time that jumps from wake-up to wake-up. */
+/** Simulates two connected hosts. The clock jumps from one timer to the next. */
 class Network {
   nowMs = 1000;
   readonly ipOf: (peer: PeerName) => Ip;
@@ -102,14 +104,23 @@ class Network {
 
   #addEnd(peer: PeerName, other: () => End): End {
     const tables = new Tables();
-    const end: End = { peer, tables, other, events: [], passes: 65535, isOriginal: false } as never;
+    const end: End = {
+      peer,
+      tables,
+      other,
+      events: [],
+      maxDeliveredBytes: 65535,
+      isLegacy: false,
+    } as never;
     end.workloads = peer === A ? 'send' : 'answer';
     end.heartbeatsSent = 0;
     end.paths = this.makePaths(end);
     return end;
   }
 
-  /** As after a restart: the tables stay. */
+  /**
+   * Creates the path state machine on top of the host's existing maps, as after a router restart.
+   */
   makePaths(end: End): KernelPaths {
     return new KernelPaths(
       { localPeer: end.peer, port: 6783, workloadMtu: 1376 },
@@ -120,9 +131,9 @@ class Network {
           const other = end.other();
           end.heartbeatsSent += 1;
           const noted = other.tables.noted.get(uid);
-          if (frameBytes > end.passes || noted === undefined) return;
+          if (frameBytes > end.maxDeliveredBytes || noted === undefined) return;
           assert.equal(vni, makeVni(SHORT.get(end.peer) ?? 0, SHORT.get(other.peer) ?? 0));
-          const mark = end.isOriginal ? [0, 0, 0, 0] : [0x57, 0x4e, 0x4b, 1];
+          const mark = end.isLegacy ? [0, 0, 0, 0] : [0x57, 0x4e, 0x4b, 1];
           const rest = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff, ...mark, 0, 0);
           const remoteIp = this.ipOf(end.peer);
           other.tables.noted.set(uid, { count: noted.count + 1, remoteIp, rest });
@@ -172,7 +183,7 @@ class Network {
   run(durationMs: number): void {
     const untilMs = this.nowMs + durationMs;
     for (;;) {
-      const running = [this.a, this.b].filter((end) => !end.standsStill);
+      const running = [this.a, this.b].filter((end) => !end.isStalled);
       const wakeUps = running.map((end) => end.paths.nextTimeout()?.atMs ?? untilMs);
       this.nowMs = Math.max(this.nowMs, Math.min(untilMs, ...wakeUps));
       for (const end of [this.a, this.b]) if (end.workloads === 'send') this.#sendFrame(end);
@@ -187,7 +198,7 @@ class Network {
   #sendFrame(end: End): void {
     if (routeTo(end) === undefined) return;
     end.tables.frames.framesSent += 1;
-    if (end.passes === 0) return;
+    if (end.maxDeliveredBytes === 0) return;
     const other = end.other();
     other.tables.frames.framesReceived += 1;
     if (other.workloads === 'answer') this.#sendFrame(other);
@@ -196,9 +207,9 @@ class Network {
   #pass(end: End): void {
     for (let event = end.paths.pollEvent(); event !== null; event = end.paths.pollEvent()) {
       end.events.push(event);
-      if (event.type !== 'control' || end.other().standsStill) continue;
-      const data = end.isOriginal ? new Uint8Array(0) : event.data;
-      if (end.isOriginal && event.subTag !== 0) continue;
+      if (event.type !== 'control' || end.other().isStalled) continue;
+      const data = end.isLegacy ? new Uint8Array(0) : event.data;
+      if (end.isLegacy && event.subTag !== 0) continue;
       end.other().paths.handleControl(event.connId, event.subTag, data, this.nowMs);
       this.#pass(end.other());
     }
@@ -217,7 +228,7 @@ for (const { family, ips, maxFrameBytes } of [
   { family: 4, ips: ipOf, maxFrameBytes: 1500 - 20 - 8 - 8 },
   { family: 6, ips: ipv6Of, maxFrameBytes: 1500 - 40 - 8 - 8 },
 ]) {
-  test(`both ends use a path over IPv${family} once each has heard the other`, () => {
+  test(`both hosts use the kernel path over IPv${family} after exchanging heartbeats`, () => {
     const network = new Network({ ips });
     network.connect();
     network.run(500);
@@ -238,7 +249,7 @@ for (const { family, ips, maxFrameBytes } of [
   });
 }
 
-test('a tunnel leads to no link-local address, as it names no interface', () => {
+test('a kernel path to a link-local address fails with `address-link-local`', () => {
   for (const remoteIp of ['fe80::1', 'fe80::1%eth0']) {
     const network = new Network();
     network.connect({ remoteIp, localIp: 'fe80::2' });
@@ -249,12 +260,12 @@ test('a tunnel leads to no link-local address, as it names no interface', () => 
   }
 });
 
-test('if answers get lost, their sender tests its link as soon as they are missed', () => {
+test('both hosts flag the kernel path as suspect within a second when replies are lost', () => {
   const network = new Network();
   const doubts = ({ events }: End): boolean => events.some(({ type }) => type === 'path-in-doubt');
   network.connect();
   network.run(60_000);
-  network.b.passes = 0;
+  network.b.maxDeliveredBytes = 0;
   for (let ms = 0; ms < 1_000 && !doubts(network.a); ms += 10) network.run(10);
   assert.deepEqual([doubts(network.a), doubts(network.b)], [true, true]);
 });
@@ -266,7 +277,7 @@ for (const [broken, workloads] of [
   ['b', 'idle'],
   ['a', 'send'],
 ] as const) {
-  test(`what leaves ${broken} is lost, workloads of b ${workloads}: left in time`, () => {
+  test(`both hosts abandon the kernel path within 1.6 s when packets from ${broken} are lost (workload mode of b: ${workloads})`, () => {
     const network = new Network();
     const { a, b } = network;
     b.workloads = workloads;
@@ -274,17 +285,17 @@ for (const [broken, workloads] of [
     network.run(60_000);
     assert.deepEqual(kinds(a), ['established']);
     assert.ok(![...a.events, ...b.events].some(({ type }) => type === 'path-in-doubt'));
-    network[broken].passes = 0;
+    network[broken].maxDeliveredBytes = 0;
     network.run(1_600);
     assert.deepEqual([routeTo(a), routeTo(b)], [undefined, undefined]);
     network.run(10_000);
-    network[broken].passes = 65535;
+    network[broken].maxDeliveredBytes = 65535;
     network.run(1_500);
     for (const end of [a, b]) assert.deepEqual(kinds(end), ['established', 'held', 'established']);
   });
 }
 
-test('an idle path costs nothing, and a closed port two heartbeats a minute', () => {
+test('an idle kernel path sends no heartbeats, and a blocked one sends two per minute', () => {
   const network = new Network();
   const { a, b } = network;
   const sentInTenMinutes = (): number => {
@@ -297,19 +308,19 @@ test('an idle path costs nothing, and a closed port two heartbeats a minute', ()
   network.connect();
   assert.equal(sentInTenMinutes(), 0);
   assert.deepEqual(kinds(a), ['established']);
-  [a.passes, b.passes, a.workloads] = [0, 0, 'send'];
+  [a.maxDeliveredBytes, b.maxDeliveredBytes, a.workloads] = [0, 0, 'send'];
   assert.equal(sentInTenMinutes(), 20);
-  [a.passes, b.passes] = [65535, 65535];
+  [a.maxDeliveredBytes, b.maxDeliveredBytes] = [65535, 65535];
   network.run(31_000);
   assert.ok(routeTo(a) && routeTo(b));
 });
 
-test('a path stays while the router at its other end does not respond at all', () => {
+test('the kernel path stays in use while the remote router process is stalled', () => {
   const network = new Network();
   const { a, b } = network;
   network.connect();
   network.run(1_000);
-  b.standsStill = true;
+  b.isStalled = true;
   network.run(30_000);
   assert.ok(routeTo(a), 'the kernels go on without it, and sleeve would not');
   for (const workloads of ['idle', 'send'] as const) {
@@ -317,52 +328,52 @@ test('a path stays while the router at its other end does not respond at all', (
     network.run(10_000);
     assert.ok(routeTo(a), 'also after a pause');
   }
-  b.standsStill = false;
+  b.isStalled = false;
   network.run(2_000);
   assert.deepEqual(kinds(a), ['established']);
 });
 
-test('where long frames get lost the path carries shorter ones, until it takes them again', () => {
+test('the kernel path lowers its frame size limit when large frames are lost, and later restores it', () => {
   const network = new Network();
   const { a, b } = network;
-  a.passes = 1400;
+  a.maxDeliveredBytes = 1400;
   network.connect();
   network.run(5_000);
   assert.equal(routeTo(a)?.maxFrameBytes, 1390);
   assert.equal(routeTo(b)?.maxFrameBytes, 1464);
-  a.passes = 65535;
+  a.maxDeliveredBytes = 65535;
   network.run(6 * 60_000);
   assert.equal(routeTo(a)?.maxFrameBytes, 1464);
   assert.deepEqual(kinds(a), ['established']);
-  a.passes = 1300;
+  a.maxDeliveredBytes = 1300;
   network.run(15_000);
   assert.equal(routeTo(a)?.maxFrameBytes, 1294);
   assert.equal(routeTo(a)?.clamps, true);
 });
 
-test('the original, which acknowledges once and beats slowly, is given its time', () => {
+test('the kernel path to a legacy peer survives up to 60 s without heartbeats', () => {
   const network = new Network();
   const { a, b } = network;
-  b.isOriginal = true;
+  b.isLegacy = true;
   network.connect();
   network.run(1_000);
   assert.ok(routeTo(a));
   assert.ok(a.tables.pairs.has(`${ipOf(B)} ${0xffff_ffff}`), 'it may relay for others');
-  b.passes = 0;
+  b.maxDeliveredBytes = 0;
   network.run(30_000);
   assert.ok(routeTo(a));
   network.run(31_000);
   assert.equal(routeTo(a), undefined);
-  b.passes = 65535;
+  b.maxDeliveredBytes = 65535;
   network.run(2_000);
   assert.ok(routeTo(a));
 });
 
-for (const isOriginal of [false, true]) {
-  test(`the way to ${isOriginal ? 'an original' : 'a'} router becomes narrower and wider`, () => {
+for (const isLegacy of [false, true]) {
+  test(`the kernel path to a ${isLegacy ? 'legacy' : 'v3'} peer tracks decreases and increases of the path MTU`, () => {
     const network = new Network();
     const { a, b } = network;
-    b.isOriginal = isOriginal;
+    b.isLegacy = isLegacy;
     const connId = network.connect();
     network.run(1_000);
     const lengths = [1380, 1500].map((pathMtu) => {
@@ -374,7 +385,7 @@ for (const isOriginal of [false, true]) {
   });
 }
 
-test('a path within a trusted network does not follow heartbeats to another address', () => {
+test('a kernel path in a trusted subnet ignores heartbeats from a different address', () => {
   const network = new Network();
   const connId = network.connect({ isPinned: true });
   network.run(1_000);
@@ -386,7 +397,7 @@ test('a path within a trusted network does not follow heartbeats to another addr
   assert.ok([...a.tables.pairs.keys()].every((pair) => pair.startsWith(`${ipOf(B)} `)));
 });
 
-test('an encrypted connection never uses the kernel, and ends what went in the clear', () => {
+test('an encrypted connection never uses the kernel path and removes any earlier plaintext path', () => {
   const network = new Network();
   const { a, b } = network;
   network.stop(network.connect({ cipher: 'nacl', sessionKey: new Uint8Array(32) }));
@@ -402,7 +413,7 @@ test('an encrypted connection never uses the kernel, and ends what went in the c
   }
 });
 
-test('a path outlives its connection and the router at one end', () => {
+test('a kernel path survives the loss of its connection and a restart of the remote router', () => {
   const network = new Network();
   const { a, b } = network;
   const first = network.connect();
@@ -421,7 +432,7 @@ test('a path outlives its connection and the router at one end', () => {
   assert.ok(routeTo(b));
 });
 
-test('in a network with a password, nothing passes in the clear once the connection has ended', () => {
+test('in a password-protected network, a plaintext kernel path is removed as soon as its connection closes', () => {
   const network = new Network();
   const connId = network.connect({ isPinned: true });
   network.run(1_000);
@@ -431,7 +442,7 @@ test('in a network with a password, nothing passes in the clear once the connect
   assert.deepEqual([a.tables.routes.size, a.tables.pairs.size], [0, 0]);
 });
 
-test('an old path ends when another way exists, or after some minutes', () => {
+test('a kernel path without a connection is removed when another route appears or its linger time expires', () => {
   const network = new Network();
   const { a, b } = network;
   network.stop(network.connect());

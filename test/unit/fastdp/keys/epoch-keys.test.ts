@@ -1,4 +1,4 @@
-/** Keys derived step by step from RFC 5869 over HMAC. */
+/** Checks epoch key derivation against a step-by-step HKDF (RFC 5869) computation. */
 import assert from 'node:assert/strict';
 import { createHmac } from 'node:crypto';
 import { test } from 'node:test';
@@ -22,7 +22,7 @@ function hmac(key: Uint8Array, ...parts: readonly Uint8Array[]): Uint8Array {
 }
 
 for (const cipher of ['aes-256-gcm', 'aegis-256'] as const)
-  test(`every epoch has the keys that the formula gives: ${cipher}`, () => {
+  test(`epoch keys match a manual HKDF derivation (${cipher})`, () => {
     const uid = Uint8Array.of(1, 2, 3, 4, 5, 6, 7, 8);
     const names = Uint8Array.of(0x82, 0, 0, 0, 0, 1, 0x82, 0, 0, 0, 0, 2);
     for (const [epoch, lane, label] of [
@@ -47,7 +47,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const)
     }
   });
 
-test('direction, connection and session key each lead to other keys', () => {
+test('changing the direction, connection UID or session key yields a different key and salt', () => {
   const { sender, receiver, connectionUid } = direction;
   const made = [
     deriveEpochKeys(direction, 1, KEY),

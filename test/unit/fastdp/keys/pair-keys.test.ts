@@ -1,4 +1,6 @@
-/** Sealed frames as an independent program computes them, and which key is used when. */
+/**
+ * Tests the end-to-end keys used between relayed peers: the sealed frame format and key rotation.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
@@ -11,7 +13,7 @@ import { NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { RecordingAead } from '../fake-aead.js';
 
 const PAIR_KEY = fromHex('4e1b84fa7177ed5348d2cb599ce0c16222003ad86477ab59f9309fc0711e3fcf');
-/** With counters 0 and 1, epoch 33, from the first name to the second. */
+/** Expected sealed frames from peer A to peer B in epoch 33, with counters 0 and 1. */
 const SEALED = [
   '02574e00000002574e00010088b5210000000000995b975adf7663305212669eb918f52d7e6c483cf9efd743c1155df4b6d0a152b1440d8f881382ffd46b6d580a466ae2a7c447db43018c3d20f3fa46f439dbf775b811382b962eaf34ada315',
   '02574e00000002574e00010088b52100000000015c8062402f9f2fceb3a25fa0efe8019b1dfad639275ecb231914c9740514d0b5d296ee11df4ba4e07db87416a8101b291c62030717851e164ec5ee9334ed590fccd07ad4a5fbf23a62ef18b5',
@@ -38,7 +40,7 @@ function seal(keys: PairKeys): Uint8Array {
 const open = (keys: PairKeys, sealed: Uint8Array, nowMs = 0): DropReason =>
   keys.open(sealed.slice(), 0, sealed.length, nowMs);
 
-test('frames are sealed as an independent program does it', () => {
+test('frames sealed with a pair key match an independent implementation', () => {
   const [a, b] = ends();
   a.install({ ...AES, key: PAIR_KEY, epoch: 33, isReady: true }, 0);
   b.install({ ...AES, key: PAIR_KEY, epoch: 33, isReady: false }, 0);
@@ -50,7 +52,7 @@ test('frames are sealed as an independent program does it', () => {
   }
 });
 
-test('AEGIS-256 has keys of its own', () => {
+test('AEGIS-256 and AES-256-GCM derive different keys from the same pair key', () => {
   const ciphers = { aead, aegis: aead };
   const [a, b] = [A, B].map((name, i) => {
     const keys = new PairKeys({ localPeer: name, remotePeer: i === 0 ? B : A }, ciphers);
@@ -62,7 +64,7 @@ test('AEGIS-256 has keys of its own', () => {
   assert.equal(open(b, sealed), DropReason.none);
 });
 
-test('the end that answered seals with a new key once it has opened a frame', () => {
+test('the responder starts using a new pair key only after decrypting a frame with it', () => {
   const [a, b] = ends();
   for (const keys of [a, b]) assert.equal(keys.canSeal, false);
   a.install({ ...AES, key: PAIR_KEY, epoch: 1, isReady: true }, 0);
@@ -70,12 +72,12 @@ test('the end that answered seals with a new key once it has opened a frame', ()
   assert.deepEqual([a.canSeal, b.canSeal], [true, false]);
   open(b, seal(a));
   assert.equal(b.canSeal, true);
-  // One that nobody has, from an ask that somebody repeated.
+  // Install a key that the other side lacks, as a replayed key request would.
   b.install({ ...AES, key: new Uint8Array(32), epoch: 2, isReady: false }, 0);
   assert.equal(open(a, seal(b)), DropReason.none);
 });
 
-test('the last key opens what was overtaken for a minute, and all are given back', () => {
+test('the previous pair key decrypts late frames for one minute, and destroy() wipes all keys', () => {
   const recording = new RecordingAead(aead);
   const [a, b] = ends(recording);
   a.install({ ...AES, key: PAIR_KEY, epoch: 255, isReady: true }, 0);
@@ -94,17 +96,17 @@ test('the last key opens what was overtaken for a minute, and all are given back
   for (const secret of recording.secrets) assert.ok(secret.every((byte) => byte === 0));
 });
 
-test('if both ends ask one after the other, neither stops sealing, and nothing is lost', () => {
+test('no frames are lost when both peers request a new pair key in quick succession', () => {
   const [a, b] = ends();
   const other = new Uint8Array(32).fill(3);
   a.install({ ...AES, key: PAIR_KEY, epoch: 1, isReady: true }, 0);
   b.install({ ...AES, key: PAIR_KEY, epoch: 1, isReady: false }, 0);
-  const onItsWay = seal(a);
-  // b has asked, too, before anything of a has arrived.
+  const inFlight = seal(a);
+  // Peer b also requests a key before any frame from peer a has arrived.
   a.install({ ...AES, key: other, epoch: 2, isReady: false }, 0);
   assert.equal(a.canSeal, true);
   b.install({ ...AES, key: other, epoch: 2, isReady: true }, 0);
-  for (const sealed of [onItsWay, seal(a)]) assert.equal(open(b, sealed), DropReason.none);
+  for (const sealed of [inFlight, seal(a)]) assert.equal(open(b, sealed), DropReason.none);
   assert.equal(open(a, seal(b)), DropReason.none);
   assert.equal(open(b, seal(a)), DropReason.none);
 });

@@ -1,4 +1,4 @@
-/** Replay protection against the original's decisions and against a plain model. */
+/** Checks the NaCl replay window against Weave Net 2 test vectors and a simple reference model. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -9,7 +9,7 @@ function offer(window: NaclReplayWindow, sequence: bigint): boolean {
   return window.accept(Number(sequence >> 32n), Number(sequence & 0xffff_ffffn));
 }
 
-test('the original decides the same', () => {
+test('the NaCl replay window accepts the same packets as Weave Net 2', () => {
   for (const { name, packets } of sleeveVectors.replay_window.runs) {
     const window = new NaclReplayWindow();
     for (const { sequence, accepted } of packets) {
@@ -18,7 +18,7 @@ test('the original decides the same', () => {
   }
 });
 
-test('any order of numbers is judged as the rule says', () => {
+test('the NaCl replay window matches a reference model for any order of sequence numbers', () => {
   const steps = fc.array(
     fc.oneof(
       fc.bigInt({ min: -3n, max: 3n }),
@@ -55,7 +55,7 @@ test('any order of numbers is judged as the rule says', () => {
   );
 });
 
-test('numbers up to 2^63 work', () => {
+test('the NaCl replay window handles sequence numbers up to 2^63 - 1', () => {
   const window = new NaclReplayWindow();
   const last = (1n << 63n) - 1n;
   assert.ok(offer(window, last));

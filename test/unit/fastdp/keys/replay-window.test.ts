@@ -1,4 +1,4 @@
-/** The sliding replay window against a plain model. */
+/** Checks the sliding replay window against a simple reference model. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -10,7 +10,7 @@ function offer(window: ReplayWindow, number: number): boolean {
   return true;
 }
 
-test('it remembers at least 65 536 datagrams', () => {
+test('the replay window covers at least 65,536 datagrams', () => {
   assert.ok(WINDOW_SPAN >= 65_536);
   const window = new ReplayWindow();
   assert.ok(offer(window, WINDOW_SPAN));
@@ -19,14 +19,14 @@ test('it remembers at least 65 536 datagrams', () => {
   assert.ok(!offer(window, 1));
 });
 
-test('looking does not note', () => {
+test('isFresh() does not mark a counter as seen', () => {
   const window = new ReplayWindow();
   assert.ok(window.isFresh(5));
   assert.ok(offer(window, 5));
   assert.ok(window.isFresh(6) && window.isFresh(4) && !window.isFresh(5));
 });
 
-test('numbers up to 2^32 - 1 work', () => {
+test('the replay window handles counters up to 2^32 - 1', () => {
   const window = new ReplayWindow();
   for (const number of [2 ** 31 - 1, 2 ** 31, 2 ** 32 - 1, 2 ** 32 - 2]) {
     assert.ok(offer(window, number), `${number}`);
@@ -35,7 +35,7 @@ test('numbers up to 2^32 - 1 work', () => {
   assert.ok(!offer(window, 2 ** 31));
 });
 
-test('any order of numbers is judged as the rule says', () => {
+test('the replay window matches a reference model for any order of counters', () => {
   const moves = fc.array(
     fc.oneof(
       fc.integer({ min: -40, max: 40 }),

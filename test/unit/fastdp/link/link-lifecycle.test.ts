@@ -1,4 +1,7 @@
-/** The machine of one neighbour: heartbeats, address, control messages, tests, time-outs. */
+/**
+ * Tests the per-neighbour link state machine: heartbeats, address learning, control messages,
+ * probes and timeouts.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
@@ -26,7 +29,7 @@ function make(remotePort: number, cipher: DataCipher = 'none'): LinkLifecycle {
   return new LinkLifecycle({ ...options, traffic: new Traffic(), remote: at(remotePort) });
 }
 
-function makeOurs(options: Partial<LinkLifecycleOptions> = {}): LinkLifecycle {
+function makeV3Link(options: Partial<LinkLifecycleOptions> = {}): LinkLifecycle {
   const needed = { connectionUid: UID, cipher: 'none', source: SOURCE, isOurs: true } as const;
   const roundTripMs = (): number => 10;
   return new LinkLifecycle({
@@ -45,51 +48,51 @@ const hear = (
   frameBytes: number = ContactFrame.heartbeat,
 ): boolean => link.handleContact(frameBytes, HIGH, LOW, from, nowMs);
 
-function actions(forwarder: LinkLifecycle): LinkAction[] {
+function actions(lifecycle: LinkLifecycle): LinkAction[] {
   const out: LinkAction[] = [];
-  for (let next = forwarder.pollAction(); next !== null; next = forwarder.pollAction()) {
+  for (let next = lifecycle.pollAction(); next !== null; next = lifecycle.pollAction()) {
     out.push(next);
   }
   return out;
 }
 
-const types = (forwarder: LinkLifecycle): string[] => actions(forwarder).map(({ type }) => type);
+const types = (lifecycle: LinkLifecycle): string[] => actions(lifecycle).map(({ type }) => type);
 
-test('the inbound end waits for a heartbeat and answers once', () => {
-  const forwarder = make(0);
-  forwarder.confirm(0);
-  assert.deepEqual(types(forwarder), []);
-  assert.equal(forwarder.handleContact(22, HIGH, LOW ^ 1, at(6783), 1), false);
-  assert.equal(forwarder.way === null, true);
-  assert.ok(hear(forwarder, at(40_000), 2));
-  assert.deepEqual(actions(forwarder), [
+test('the accepting side waits for a heartbeat and acknowledges it once', () => {
+  const lifecycle = make(0);
+  lifecycle.confirm(0);
+  assert.deepEqual(types(lifecycle), []);
+  assert.equal(lifecycle.handleContact(22, HIGH, LOW ^ 1, at(6783), 1), false);
+  assert.equal(lifecycle.way === null, true);
+  assert.ok(hear(lifecycle, at(40_000), 2));
+  assert.deepEqual(actions(lifecycle), [
     { type: 'send-contact', frameBytes: 22, way: { remote: at(40_000), source: SOURCE } },
     { type: 'control', subTag: 1, data: new Uint8Array(0) },
   ]);
-  hear(forwarder, at(40_001), 3);
-  assert.deepEqual(types(forwarder), []);
-  assert.equal(forwarder.way?.remote.port, 40_001);
+  hear(lifecycle, at(40_001), 3);
+  assert.deepEqual(types(lifecycle), []);
+  assert.equal(lifecycle.way?.remote.port, 40_001);
 });
 
-test('frames that are in the clear because of a trusted network do not leave it', () => {
+test('a plaintext link in a trusted subnet may change its remote port but not its IP address', () => {
   for (const remotePort of [6783, 0]) {
-    const forwarder = makeOurs({ remote: at(remotePort), isPinned: true });
-    forwarder.confirm(0);
-    assert.equal(hear(forwarder, at(6783, '198.51.100.3'), 10), false);
-    assert.equal(forwarder.way?.remote.ip, remotePort === 0 ? undefined : '198.51.100.2');
-    assert.equal(hear(forwarder, at(7000), 20), true);
-    assert.deepEqual(forwarder.way, { remote: at(7000), source: SOURCE });
+    const lifecycle = makeV3Link({ remote: at(remotePort), isPinned: true });
+    lifecycle.confirm(0);
+    assert.equal(hear(lifecycle, at(6783, '198.51.100.3'), 10), false);
+    assert.equal(lifecycle.way?.remote.ip, remotePort === 0 ? undefined : '198.51.100.2');
+    assert.equal(hear(lifecycle, at(7000), 20), true);
+    assert.deepEqual(lifecycle.way, { remote: at(7000), source: SOURCE });
   }
 });
 
-test('datagrams of the other family belong to no connection', () => {
-  const forwarder = make(6783);
-  forwarder.confirm(0);
-  assert.equal(hear(forwarder, at(6783, '2001:db8::2'), 10), false);
-  assert.deepEqual(forwarder.way, { remote: at(6783), source: SOURCE });
+test('ignores heartbeats from a different address family', () => {
+  const lifecycle = make(6783);
+  lifecycle.confirm(0);
+  assert.equal(hear(lifecycle, at(6783, '2001:db8::2'), 10), false);
+  assert.deepEqual(lifecycle.way, { remote: at(6783), source: SOURCE });
 });
 
-const asked = (link: LinkLifecycle): string[] =>
+const probedEndpoints = (link: LinkLifecycle): string[] =>
   actions(link).flatMap((next) =>
     next.type === 'send-contact' && next.frameBytes === ContactFrame.question
       ? [`${next.way.remote.ip}:${next.way.remote.port}`]
@@ -103,14 +106,18 @@ const runTo = (link: LinkLifecycle, untilMs: number): void => {
   }
 };
 
-test('a way that does not answer is left for one that does, whatever its family', () => {
+test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint does not reply', () => {
   const others = [at(6783, '2001:db8::2')];
-  const link = makeOurs({ others });
+  const link = makeV3Link({ others });
   link.confirm(0);
   runTo(link, 200);
-  assert.deepEqual(new Set(asked(link)), new Set(['198.51.100.2:6783']), 'that of TCP comes first');
+  assert.deepEqual(
+    new Set(probedEndpoints(link)),
+    new Set(['198.51.100.2:6783']),
+    'that of TCP comes first',
+  );
   runTo(link, 1_000);
-  assert.ok(asked(link).includes('2001:db8::2:6783'));
+  assert.ok(probedEndpoints(link).includes('2001:db8::2:6783'));
   hear(link, at(6783, '2001:db8::2'), 1_010, ContactFrame.answer);
   assert.equal(link.state, 'established');
   assert.deepEqual(link.way, { remote: others[0], source: null });
@@ -122,24 +129,28 @@ test('a way that does not answer is left for one that does, whatever its family'
   );
 });
 
-test('the neighbour is asked at another port whenever frames come from there', () => {
-  const link = makeOurs();
+test('probes a new remote port, with backoff, when frames arrive from that port', () => {
+  const link = makeV3Link();
   link.confirm(0);
   hear(link, at(6783), 10, ContactFrame.answer);
   actions(link);
   const asks = (port: number, nowMs: number): number => {
     link.handleOtherPort(at(port), nowMs);
-    return asked(link).length;
+    return probedEndpoints(link).length;
   };
   assert.deepEqual([asks(40_001, 1_000), asks(40_001, 1_500)], [1, 0]);
-  // The question or its answer was lost. Frames may also come from two ports for good.
+  // Probes repeat with backoff, because one may be lost or the peer may keep sending from two
+  // ports.
   assert.deepEqual([asks(40_001, 2_000), asks(40_001, 3_000)], [1, 0]);
   hear(link, at(40_001), 3_100, ContactFrame.answer);
   assert.equal(link.way?.remote.port, 40_001);
   assert.equal(asks(40_002, 4_100), 1);
 });
 
-/** A workload sends every 100 ms. @returns when the link was given up; null: never */
+/**
+ * Simulates a workload that sends every 100 ms. Returns the time at which the link was declared
+ * down, or null if it stayed up.
+ */
 function lossOf(link: LinkLifecycle, traffic: Traffic, answers: () => boolean): number | null {
   link.confirm(0);
   hear(link, at(6783), 0, ContactFrame.answer);
@@ -147,52 +158,52 @@ function lossOf(link: LinkLifecycle, traffic: Traffic, answers: () => boolean): 
     traffic.framesSent += ms % 100 === 0 ? 1 : 0;
     if (ms % 250 === 0) link.watch(ms);
     runTo(link, ms);
-    for (const _ of asked(link)) if (answers()) traffic.datagramsReceived += 1;
+    for (const _ of probedEndpoints(link)) if (answers()) traffic.datagramsReceived += 1;
     if (link.state !== 'established') return ms;
   }
   return null;
 }
 
-test('a way that died is given up within a second, and a bad one is kept', () => {
+test('a dead link is declared down within a second, but a lossy link stays up', () => {
   const traffic = new Traffic();
-  const deadMs = lossOf(makeOurs({ traffic }), traffic, () => false);
+  const deadMs = lossOf(makeV3Link({ traffic }), traffic, () => false);
   assert.ok(deadMs !== null && deadMs <= 1_000, `${deadMs} ms`);
-  let questions = 0;
+  let probes = 0;
   assert.equal(
-    lossOf(makeOurs({ traffic }), traffic, () => ++questions % 4 === 0),
+    lossOf(makeV3Link({ traffic }), traffic, () => ++probes % 4 === 0),
     null,
   );
 });
 
-test('silence after a few frames is questioned, unless frames have answered them', () => {
+test('probes the neighbour when sent frames get no frames in return', () => {
   const probe = { datagramsReceived: 1 };
   const frames = { datagramsReceived: 1, framesReceived: 1 };
-  const questionsAfter = (heard: Partial<Traffic>, isOptional = false): number => {
+  const probesAfter = (heard: Partial<Traffic>, isOptional = false): number => {
     const traffic = new Traffic();
-    const link = makeOurs({ traffic, isOptional });
+    const link = makeV3Link({ traffic, isOptional });
     link.confirm(0);
     hear(link, at(6783), 0, ContactFrame.answer);
     actions(link);
     Object.assign(traffic, { framesSent: 1 }, heard);
     for (const ms of [250, 500]) link.watch(ms);
-    return asked(link).length;
+    return probedEndpoints(link).length;
   };
-  assert.equal(questionsAfter({}), 1);
-  assert.equal(questionsAfter(probe), 1);
-  assert.equal(questionsAfter(frames), 0);
-  assert.equal(questionsAfter(frames, true), 1, 'a lane is left before TCP backs off');
+  assert.equal(probesAfter({}), 1);
+  assert.equal(probesAfter(probe), 1);
+  assert.equal(probesAfter(frames), 0);
+  assert.equal(probesAfter(frames, true), 1, 'a lane is left before TCP backs off');
 });
 
-test('without frames there is a question from time to time', () => {
+test('an idle link sends about two keepalive probes per minute', () => {
   const traffic = new Traffic();
-  const link = makeOurs({ traffic, isLeader: true });
+  const link = makeV3Link({ traffic, isLeader: true });
   link.confirm(0);
   hear(link, at(6783), 0, ContactFrame.answer);
   actions(link);
   let count = 0;
   for (let ms = 0; ms < 600_000; ms += 100) {
     runTo(link, ms);
-    for (const _ of asked(link)) {
+    for (const _ of probedEndpoints(link)) {
       count += 1;
       traffic.datagramsSent += 1;
       traffic.datagramsReceived += 1;
@@ -202,14 +213,14 @@ test('without frames there is a question from time to time', () => {
   assert.equal(link.state, 'established');
 });
 
-test('an original that has missed the answer gets it again', () => {
-  const forwarder = make(0);
-  forwarder.confirm(0);
+test('resends the heartbeat acknowledgement to a legacy peer that missed it', () => {
+  const lifecycle = make(0);
+  lifecycle.confirm(0);
   const answersUntil = (fromMs: number, toMs: number, everyMs: number): number => {
     let count = 0;
     for (let ms = fromMs; ms < toMs; ms += everyMs) {
-      hear(forwarder, at(6783), ms);
-      count += types(forwarder).filter((type) => type === 'control').length;
+      hear(lifecycle, at(6783), ms);
+      count += types(lifecycle).filter((type) => type === 'control').length;
     }
     return count;
   };
@@ -218,109 +229,109 @@ test('an original that has missed the answer gets it again', () => {
   assert.equal(answersUntil(19_000, 200_000, SLOW_HEARTBEAT_MS), 0);
 });
 
-test('without heartbeats it fails 60 s after the last one', () => {
-  const forwarder = make(6783);
-  forwarder.confirm(0);
-  hear(forwarder, at(6783), 30_000);
-  actions(forwarder);
-  forwarder.handleTimeout(89_999);
-  assert.equal(forwarder.state, 'probing');
-  actions(forwarder);
-  forwarder.handleTimeout(90_000);
-  const [failed] = actions(forwarder);
+test('a link fails 60 s after the last heartbeat', () => {
+  const lifecycle = make(6783);
+  lifecycle.confirm(0);
+  hear(lifecycle, at(6783), 30_000);
+  actions(lifecycle);
+  lifecycle.handleTimeout(89_999);
+  assert.equal(lifecycle.state, 'probing');
+  actions(lifecycle);
+  lifecycle.handleTimeout(90_000);
+  const [failed] = actions(lifecycle);
   assert.equal(failed?.type === 'failed' && failed.code, 'heartbeat-timeout');
-  assert.equal(forwarder.nextTimeout(), null);
-  forwarder.handleControl(1, new Uint8Array(0), 90_001);
-  hear(forwarder, at(6783), 90_001);
-  assert.deepEqual(types(forwarder), []);
+  assert.equal(lifecycle.nextTimeout(), null);
+  lifecycle.handleControl(1, new Uint8Array(0), 90_001);
+  hear(lifecycle, at(6783), 90_001);
+  assert.deepEqual(types(lifecycle), []);
 });
 
-test('the stack is trusted from the answer of a fragmentation test to the next test', () => {
+test('kernel fragmentation is trusted from an acknowledged fragmentation probe until the next probe', () => {
   const traffic = new Traffic();
-  const forwarder = makeOurs({ traffic, isOurs: false });
-  forwarder.confirm(0);
-  hear(forwarder, at(6783), 0);
-  forwarder.handleControl(2, new Uint8Array(0), 1);
-  assert.equal(forwarder.stackFragmentationTrusted, false, 'no test was sent');
-  forwarder.handleControl(1, new Uint8Array(0), 2);
-  forwarder.handleControl(2, new Uint8Array(0), 3);
-  assert.ok(forwarder.stackFragmentationTrusted);
+  const lifecycle = makeV3Link({ traffic, isOurs: false });
+  lifecycle.confirm(0);
+  hear(lifecycle, at(6783), 0);
+  lifecycle.handleControl(2, new Uint8Array(0), 1);
+  assert.equal(lifecycle.stackFragmentationTrusted, false, 'no test was sent');
+  lifecycle.handleControl(1, new Uint8Array(0), 2);
+  lifecycle.handleControl(2, new Uint8Array(0), 3);
+  assert.ok(lifecycle.stackFragmentationTrusted);
   for (let ms = 10_000; ms < 300_002; ms += 10_000) {
-    hear(forwarder, at(6783), ms);
-    forwarder.handleTimeout(ms);
+    hear(lifecycle, at(6783), ms);
+    lifecycle.handleTimeout(ms);
   }
-  actions(forwarder);
-  forwarder.handleTimeout(300_002);
-  assert.ok(forwarder.stackFragmentationTrusted, 'without frames nobody has to know');
+  actions(lifecycle);
+  lifecycle.handleTimeout(300_002);
+  assert.ok(lifecycle.stackFragmentationTrusted, 'without frames nobody has to know');
   traffic.framesSent += 1;
-  hear(forwarder, at(6783), 600_000);
-  forwarder.handleTimeout(600_002);
-  assert.equal(forwarder.stackFragmentationTrusted, false);
+  hear(lifecycle, at(6783), 600_000);
+  lifecycle.handleTimeout(600_002);
+  assert.equal(lifecycle.stackFragmentationTrusted, false);
   assert.ok(
-    actions(forwarder).some((next) => next.type === 'send-test' && next.frameBytes === 60_001),
+    actions(lifecycle).some((next) => next.type === 'send-test' && next.frameBytes === 60_001),
   );
 });
 
-test('a path that shrinks puts the stack to the test again', () => {
-  const forwarder = make(6783);
-  forwarder.confirm(0);
-  hear(forwarder, at(6783), 0);
-  forwarder.handleControl(1, new Uint8Array(0), 0);
-  forwarder.handleControl(2, new Uint8Array(0), 1);
-  forwarder.handleTooBig(1500, 2);
-  forwarder.handleControl(3, new Uint8Array([0x05, 0x9e]), 3);
-  assert.ok(forwarder.stackFragmentationTrusted, 'finding the first size changes nothing');
-  actions(forwarder);
-  forwarder.handleTooBig(1300, 4);
-  forwarder.handleControl(3, new Uint8Array([0x04, 0xd6]), 5);
-  assert.equal(forwarder.stackFragmentationTrusted, false);
-  const sent = actions(forwarder).filter((next) => next.type === 'send-test');
+test('a decrease in the path MTU triggers a new fragmentation probe', () => {
+  const lifecycle = make(6783);
+  lifecycle.confirm(0);
+  hear(lifecycle, at(6783), 0);
+  lifecycle.handleControl(1, new Uint8Array(0), 0);
+  lifecycle.handleControl(2, new Uint8Array(0), 1);
+  lifecycle.handleTooBig(1500, 2);
+  lifecycle.handleControl(3, new Uint8Array([0x05, 0x9e]), 3);
+  assert.ok(lifecycle.stackFragmentationTrusted, 'finding the first size changes nothing');
+  actions(lifecycle);
+  lifecycle.handleTooBig(1300, 4);
+  lifecycle.handleControl(3, new Uint8Array([0x04, 0xd6]), 5);
+  assert.equal(lifecycle.stackFragmentationTrusted, false);
+  const sent = actions(lifecycle).filter((next) => next.type === 'send-test');
   assert.ok(sent.some(({ frameBytes, df }) => frameBytes === 60_001 && !df));
-  forwarder.handleControl(2, new Uint8Array(0), 6);
-  assert.ok(forwarder.stackFragmentationTrusted);
+  lifecycle.handleControl(2, new Uint8Array(0), 6);
+  assert.ok(lifecycle.stackFragmentationTrusted);
 });
 
-test('tests are answered with what they showed, within reason', () => {
-  const forwarder = make(6783, 'nacl');
-  assert.ok(forwarder.handleMtuTest(1414, 0));
-  assert.deepEqual(types(forwarder), [], 'not before confirmation');
-  forwarder.confirm(0);
-  actions(forwarder);
-  assert.ok(forwarder.handleMtuTest(1414, 0));
-  assert.deepEqual(actions(forwarder), [
+test('acknowledges MTU and fragmentation probes, subject to a rate limit', () => {
+  const lifecycle = make(6783, 'nacl');
+  assert.ok(lifecycle.handleMtuTest(1414, 0));
+  assert.deepEqual(types(lifecycle), [], 'not before confirmation');
+  lifecycle.confirm(0);
+  actions(lifecycle);
+  assert.ok(lifecycle.handleMtuTest(1414, 0));
+  assert.deepEqual(actions(lifecycle), [
     { type: 'control', subTag: 3, data: new Uint8Array([0x05, 0x86]) },
   ]);
-  assert.ok(forwarder.handleMtuTest(0, 0));
-  assert.deepEqual(types(forwarder), [], '0 is never sent');
-  assert.ok(forwarder.handleFragmentationTest(0));
-  assert.deepEqual(actions(forwarder), [{ type: 'control', subTag: 2, data: new Uint8Array(0) }]);
+  assert.ok(lifecycle.handleMtuTest(0, 0));
+  assert.deepEqual(types(lifecycle), [], '0 is never sent');
+  assert.ok(lifecycle.handleFragmentationTest(0));
+  assert.deepEqual(actions(lifecycle), [{ type: 'control', subTag: 2, data: new Uint8Array(0) }]);
   let answered = 0;
-  for (let i = 0; i < 100; i++) if (forwarder.handleMtuTest(1000, 0)) answered += 1;
+  for (let i = 0; i < 100; i++) if (lifecycle.handleMtuTest(1000, 0)) answered += 1;
   assert.equal(answered, 62);
-  assert.ok(forwarder.handleMtuTest(1000, 100));
+  assert.ok(lifecycle.handleMtuTest(1000, 100));
 });
 
-test('control messages of any kind and length are survived', () => {
-  const forwarder = make(6783);
-  forwarder.handleControl(1, new Uint8Array(0), 0);
-  assert.equal(forwarder.state, 'prepared');
-  forwarder.confirm(0);
-  forwarder.confirm(0);
-  hear(forwarder, at(6783), 0);
+test('a link tolerates control messages with any tag and length', () => {
+  const lifecycle = make(6783);
+  lifecycle.handleControl(1, new Uint8Array(0), 0);
+  assert.equal(lifecycle.state, 'prepared');
+  lifecycle.confirm(0);
+  lifecycle.confirm(0);
+  hear(lifecycle, at(6783), 0);
   for (let subTag = 0; subTag < 256; subTag++) {
     for (const length of [0, 1, 2, 3, 100]) {
-      forwarder.handleControl(subTag, new Uint8Array(length), 1);
+      lifecycle.handleControl(subTag, new Uint8Array(length), 1);
     }
   }
-  forwarder.handleControl(1, new Uint8Array(0), 1);
-  assert.equal(forwarder.state, 'established');
-  assert.equal(forwarder.mtu, 65_535);
+  lifecycle.handleControl(1, new Uint8Array(0), 1);
+  assert.equal(lifecycle.state, 'established');
+  assert.equal(lifecycle.mtu, 65_535);
 });
 
-const reasons = (forwarder: LinkLifecycle): string[] =>
-  actions(forwarder).flatMap((next) => (next.type === 'held' ? [next.reason] : []));
+const reasons = (lifecycle: LinkLifecycle): string[] =>
+  actions(lifecycle).flatMap((next) => (next.type === 'held' ? [next.reason] : []));
 
-test('one direction is not enough, and the status says which one is missing', () => {
+test('a link that works in only one direction stays in probing and reports which direction is blocked', () => {
   const heardOnly = make(6783);
   heardOnly.confirm(0);
   hear(heardOnly, at(6783), 1);
@@ -331,7 +342,7 @@ test('one direction is not enough, and the status says which one is missing', ()
   called.confirm(0);
   const silent = make(6783);
   silent.confirm(0);
-  for (const [forwarder, reason] of [
+  for (const [lifecycle, reason] of [
     [
       heardOnly,
       /^UDP datagrams from this host are not reaching 198\.51\.100\.2; check that UDP port 6783 is open on that host/,
@@ -340,27 +351,27 @@ test('one direction is not enough, and the status says which one is missing', ()
     [called, /^no UDP datagrams received from 198\.51\.100\.2; .*open on this host/],
     [silent, /^no UDP datagrams received from 198\.51\.100\.2:6783; .*open on both hosts/],
   ] as const) {
-    forwarder.handleTimeout(DOUBT_MS);
-    assert.match(reasons(forwarder).join('|'), reason);
-    forwarder.handleTimeout(2 * DOUBT_MS);
-    assert.deepEqual(reasons(forwarder), [], 'said once');
-    assert.equal(forwarder.state, 'probing');
+    lifecycle.handleTimeout(DOUBT_MS);
+    assert.match(reasons(lifecycle).join('|'), reason);
+    lifecycle.handleTimeout(2 * DOUBT_MS);
+    assert.deepEqual(reasons(lifecycle), [], 'said once');
+    assert.equal(lifecycle.state, 'probing');
   }
   heardOnly.handleControl(1, new Uint8Array(0), 20_000);
   assert.equal(heardOnly.state, 'established');
 });
 
-test('an original router is held without heartbeats, but not given up, nor asked anything', () => {
-  const forwarder = make(6783);
-  forwarder.confirm(0);
-  hear(forwarder, at(6783), 0);
-  forwarder.handleControl(1, new Uint8Array(0), 0);
-  actions(forwarder);
-  for (let ms = 0; ms < 24_000; ms += 500) forwarder.handleTimeout(ms);
-  assert.equal(forwarder.state, 'established');
-  for (let ms = 24_000; ms < 50_000; ms += 500) forwarder.handleTimeout(ms);
-  assert.equal(forwarder.state, 'probing');
-  assert.ok(!types(forwarder).includes('control'));
-  hear(forwarder, at(6783), 50_000);
-  assert.equal(forwarder.state, 'established');
+test('a link to a silent legacy peer returns to probing and recovers on the next heartbeat', () => {
+  const lifecycle = make(6783);
+  lifecycle.confirm(0);
+  hear(lifecycle, at(6783), 0);
+  lifecycle.handleControl(1, new Uint8Array(0), 0);
+  actions(lifecycle);
+  for (let ms = 0; ms < 24_000; ms += 500) lifecycle.handleTimeout(ms);
+  assert.equal(lifecycle.state, 'established');
+  for (let ms = 24_000; ms < 50_000; ms += 500) lifecycle.handleTimeout(ms);
+  assert.equal(lifecycle.state, 'probing');
+  assert.ok(!types(lifecycle).includes('control'));
+  hear(lifecycle, at(6783), 50_000);
+  assert.equal(lifecycle.state, 'established');
 });

@@ -1,4 +1,4 @@
-/** The path MTU search: step by step as the original's, and what ours adds. */
+/** Tests path MTU discovery, both against Weave Net 2 test vectors and on simulated paths. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -6,13 +6,15 @@ import type { Family } from '../../../../core/ip.js';
 import { PathMtu } from '../../../../fastdp/link/pmtu.js';
 import { sleeveVectors } from '../bytes.js';
 
-/** A path that answers tests 1 ms later; `passes` is the largest overlay MTU. */
+/**
+ * A simulated path that acknowledges probes. `passes` is the largest overlay MTU that gets through.
+ */
 class Path {
   readonly pmtu: PathMtu;
   nowMs = 0;
   passes: number;
   systemMtu: number;
-  sentTests: number[] = [];
+  sentProbes: number[] = [];
   readonly #overhead: number;
 
   constructor(overhead: number, systemMtu: number, passes: number, family: Family = 4) {
@@ -30,7 +32,7 @@ class Path {
         tests.push(bytes - 14);
       }
       for (const mtu of tests) {
-        this.sentTests.push(mtu);
+        this.sentProbes.push(mtu);
         if (mtu + this.#overhead > this.systemMtu) {
           this.pmtu.handleTooBig(this.systemMtu, this.nowMs);
         } else if (mtu <= this.passes && answers) this.pmtu.handleVerified(mtu, this.nowMs);
@@ -45,7 +47,7 @@ class Path {
   }
 }
 
-test('the search finds at least what that of the original does', () => {
+test('PMTU discovery finds the same MTU as Weave Net 2 on the test vectors', () => {
   for (const vector of sleeveVectors.pmtu_search) {
     const { overhead_df, underlay_pmtu_reported, largest_overlay_mtu_that_passes } = vector;
     const path = new Path(overhead_df, underlay_pmtu_reported, largest_overlay_mtu_that_passes);
@@ -53,7 +55,8 @@ test('the search finds at least what that of the original does', () => {
     path.run(5_000);
     const label = `${underlay_pmtu_reported}/${largest_overlay_mtu_that_passes}`;
     assert.equal(path.pmtu.state, 'verified', label);
-    // The original takes 552 for granted.
+    // Weave Net 2 assumes that an MTU of 552 always works, so compare with the real limit below
+    // that.
     if (vector.final_mtu > 552) assert.equal(path.pmtu.mtu, vector.final_mtu, label);
     else assert.equal(path.pmtu.mtu, largest_overlay_mtu_that_passes, label);
     assert.equal(path.pmtu.pollChange(), path.pmtu.mtu);
@@ -61,7 +64,7 @@ test('the search finds at least what that of the original does', () => {
   }
 });
 
-test('any path is found exactly, and a size that passes is in use soon', () => {
+test('PMTU discovery picks a working MTU within 4 s and converges on the exact value', () => {
   fc.assert(
     fc.property(
       fc.constantFrom(62, 86),
@@ -82,25 +85,25 @@ test('any path is found exactly, and a size that passes is in use soon', () => {
   );
 });
 
-test('over IPv6 the search ends at what the least MTU of 1,280 leaves', () => {
+test('PMTU discovery over IPv6 never probes below an underlay MTU of 1,280', () => {
   for (const passes of [1172, 1180, 1392]) {
     const path = new Path(108, 70_000, passes, 6);
     path.pmtu.start(0);
     path.run(60_000);
     assert.equal(path.pmtu.mtu, passes);
     assert.equal(path.pmtu.maxPayloadBytes, passes + 108 - 48);
-    assert.equal(Math.min(...path.sentTests), 1172);
+    assert.equal(Math.min(...path.sentProbes), 1172);
     path.pmtu.handleTooBig(900, path.nowMs);
     assert.equal(path.pmtu.mtu, 1172);
   }
 });
 
-test('a path that was narrow for a moment is used whole soon after', () => {
+test('the full MTU is restored soon after a brief decrease', () => {
   const path = new Path(86, 1_500, 1_414);
   path.pmtu.start(0);
   path.run(1_000);
   assert.equal(path.pmtu.mtu, 1_414);
-  // For two seconds, routes led it another way.
+  // Simulate a route change that lowers the path MTU for two seconds.
   Object.assign(path, { systemMtu: 848, passes: 762 });
   path.pmtu.handleTooBig(848, path.nowMs);
   path.run(2_000);
@@ -110,7 +113,7 @@ test('a path that was narrow for a moment is used whole soon after', () => {
   assert.equal(path.pmtu.mtu, 1_414);
 });
 
-test('a path without any limit keeps 65535', () => {
+test('the MTU stays at 65,535 on a path without a size limit', () => {
   const path = new Path(86, 70_000, 65_535);
   path.pmtu.start(0);
   path.run(10);
@@ -118,14 +121,14 @@ test('a path without any limit keeps 65535', () => {
   assert.equal(path.pmtu.maxPayloadBytes, 65_507);
 });
 
-test('a probe that is swallowed ends in a sweep', () => {
+test('a silently dropped initial probe triggers a sweep of smaller sizes', () => {
   const path = new Path(86, 70_000, 1_414);
   path.pmtu.start(0);
   path.run(4_000);
   assert.equal(path.pmtu.mtu, 1_414);
 });
 
-test('a dead path keeps its MTU', () => {
+test('the path MTU is unchanged after a total outage', () => {
   const path = new Path(86, 1500, 1414);
   path.pmtu.start(0);
   path.run(100);
@@ -137,18 +140,18 @@ test('a dead path keeps its MTU', () => {
   assert.equal(path.pmtu.mtu, 1414);
 });
 
-test('nothing is tested without large traffic, apart from the search upwards', () => {
+test('without large frames, the only PMTU probe is the periodic check for an increase', () => {
   const path = new Path(86, 1500, 1414);
   path.pmtu.start(0);
   path.run(100);
-  path.sentTests = [];
+  path.sentProbes = [];
   path.run(4 * 60_000);
-  assert.deepEqual(path.sentTests, []);
+  assert.deepEqual(path.sentProbes, []);
   path.run(2 * 60_000);
-  assert.deepEqual(path.sentTests, [59_986]);
+  assert.deepEqual(path.sentProbes, [59_986]);
 });
 
-test('a wider path is used again, a lie of the system is not believed twice', () => {
+test('ignores a kernel-reported MTU that probing has disproved, but detects a real increase', () => {
   const path = new Path(86, 1500, 1300);
   path.pmtu.start(0);
   path.run(20_000);
@@ -162,7 +165,7 @@ test('a wider path is used again, a lie of the system is not believed twice', ()
   assert.equal(path.pmtu.mtu, 1414);
 });
 
-test('answers nobody asked for and refusals without a size do no harm', () => {
+test('PMTU discovery tolerates unsolicited acknowledgements and EMSGSIZE errors without a valid MTU', () => {
   const path = new Path(62, 1500, 1438);
   path.pmtu.handleVerified(1438, 0);
   path.pmtu.handleVerified(0, 0);
@@ -177,7 +180,7 @@ test('answers nobody asked for and refusals without a size do no harm', () => {
   assert.ok(path.pmtu.mtu >= 68);
 });
 
-test('any input in any order leaves a usable machine', () => {
+test('the PMTU state machine stays within bounds and terminates for any input sequence', () => {
   const input = fc.record({
     kind: fc.constantFrom('big', 'verified', 'time', 'traffic', 'start', 'path'),
     value: fc.oneof(fc.nat({ max: 70_000 }), fc.constantFrom(1414, 1438, 552, 59_986, 0)),

@@ -1,4 +1,4 @@
-/** Round trips and losses, as two data planes measure them over a simulated underlay. */
+/** Tests RTT and packet loss measurement between data planes on a simulated underlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RoundTripMeter } from '../../../../fastdp/link/round-trip-meter.js';
@@ -16,30 +16,30 @@ import {
 
 const linkOf = ({ network, a }: Pair) => a.plane.status(network.nowMs).links[0];
 
-/** Workloads exchange a frame every half a second. */
-function talk({ network, a }: Pair, forMs: number): void {
+/** Sends one workload frame every 500 ms for the given duration. */
+function sendTraffic({ network, a }: Pair, forMs: number): void {
   for (let ms = 0; ms < forMs; ms += 500) {
     network.capture(a, udp(100, true));
     network.run(500);
   }
 }
 
-test('every neighbour is measured, an original one by what it answers anyway', () => {
+test('measures the RTT to every neighbour, using control message replies for legacy peers', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     greet(here);
-    talk(here, 60_000);
+    sendTraffic(here, 60_000);
     const link = linkOf(here);
     assert.equal(link?.roundTripMs, 2, `${cipher}: a millisecond each way`);
     assert.equal(link?.lost, 0);
     assert.ok((link?.probes ?? 0) >= 28, `${link?.probes} probes`);
     assert.equal(link?.answersByDatagram, cipher === 'aes-256-gcm');
-    // Nobody gets what it does not know; the search for the path MTU exceeds it once.
+    // The peer must drop no probes. The single `send-too-big` comes from PMTU discovery.
     assert.deepEqual(here.network.drops(here.b), { 'send-too-big': 1 });
   }
 });
 
-test('without frames hardly anything is sent, and an idle host rarely wakes up', () => {
+test('an idle host sends no latency probes and rarely wakes up', () => {
   const network = new Network();
   const hub = network.addNode(NAME_A);
   const others = [1, 2, 3, 4, 5, 6].map((i) => network.addNode(NAME_B + i));
@@ -61,28 +61,28 @@ test('without frames hardly anything is sent, and an idle host rarely wakes up',
     const probes = link.totalProbes - (before[i]?.totalProbes ?? 0);
     assert.equal(probes, 0);
   }
-  // A question to each of the others, or an answer.
+  // Allow one keepalive probe and one reply per neighbour.
   assert.ok(times.size <= 2 * 6, `${times.size} times`);
 });
 
-test('loss is what the path loses, and goes when the path is good again', () => {
+test('measured loss tracks the underlay loss and returns to zero after recovery', () => {
   const here = pair('aes-256-gcm');
   greet(here);
   here.network.underlay.loss = 0.2;
-  talk(here, 5 * 60_000);
+  sendTraffic(here, 5 * 60_000);
   const { lost = 0, probes = 1 } = linkOf(here) ?? {};
-  // 0.36 for both ways.
+  // A loss of 20% in each direction gives an expected round-trip loss of 36%.
   assert.ok(lost / probes > 0.2 && lost / probes < 0.5, `${lost} of ${probes}`);
   here.network.underlay.loss = 0;
-  talk(here, 6 * 60_000);
+  sendTraffic(here, 6 * 60_000);
   assert.equal(linkOf(here)?.lost, 0);
   assert.ok((linkOf(here)?.totalLost ?? 0) >= lost);
   here.network.underlay.loss = 1;
-  talk(here, 30_000);
+  sendTraffic(here, 30_000);
   assert.equal(linkOf(here)?.roundTripMs, null, 'an old figure would look like a working path');
 });
 
-test('a ping of a length that the path takes is answered, a longer one is not', () => {
+test('a ping is answered only if it fits the path MTU', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     const { network, a, b } = here;
@@ -99,7 +99,7 @@ test('a ping of a length that the path takes is answered, a longer one is not', 
   assert.equal(a.plane.ping(a.name, 100, 1, network.nowMs), false);
 });
 
-test('nobody is made to answer without end', () => {
+test('rate-limits replies to a ping flood', () => {
   const here = pair('aes-256-gcm');
   const { network, a, b } = here;
   network.run(5_000);
@@ -112,7 +112,7 @@ test('nobody is made to answer without end', () => {
   assert.ok(answered.size >= 200 && answered.size <= 260, `${answered.size} answers`);
 });
 
-test('a way out that corrupts grouped datagrams is found, losses are not taken for it', () => {
+test('detects corrupted UDP GSO batches without mistaking random loss for corruption', () => {
   const sends = (breaksGroups: boolean, loss: number, seconds: number, isLarge = true) => {
     const here = pair('aes-256-gcm');
     greet(here);
@@ -132,7 +132,7 @@ test('a way out that corrupts grouped datagrams is found, losses are not taken f
   assert.equal(sends(false, 0.3, 600), null);
 });
 
-test('with many busy neighbours probes are rare, and all of them count', () => {
+test('the loss statistics include every probe when probes are 30 s apart', () => {
   const meter = new RoundTripMeter(true);
   for (let probe = 0; probe <= 150; probe++) meter.probe(probe * 30_000);
   assert.equal(meter.status()?.probes, 150);

@@ -1,12 +1,12 @@
-/** Datagrams that are lost because they go as a group, and those that any path loses. */
+/** Tests that loss caused by broken UDP GSO is distinguished from ordinary packet loss. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { GROUP_PROBES, UdpSegmentTest } from '../../../../fastdp/link/udp-segment-test.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 
 /**
- * Large datagrams flow all the time.
- * @param isLost of a probe. @returns when the kernel was found to corrupt groups; null: never.
+ * Simulates continuous large traffic, with `isLost` deciding the fate of each probe. Returns the
+ * time at which UDP GSO was declared broken, or null if it never was.
  */
 function run(days: number, isLost: (isGrouped: boolean, place: number) => boolean): number | null {
   const groups = new UdpSegmentTest();
@@ -27,7 +27,7 @@ function run(days: number, isLost: (isGrouped: boolean, place: number) => boolea
   return null;
 }
 
-test('a path that loses datagrams for months is not taken for a kernel that corrupts groups', () => {
+test('100 days of 8% packet loss are not mistaken for broken UDP GSO', () => {
   const random = new SeededRandom(1);
   assert.equal(
     run(100, () => random.chance(0.08)),
@@ -35,7 +35,7 @@ test('a path that loses datagrams for months is not taken for a kernel that corr
   );
 });
 
-test('a kernel that corrupts groups is found out within seconds, on a lossy path within minutes', () => {
+test('detects broken UDP GSO within seconds, or within minutes on a lossy path', () => {
   const onlyFirst = (isGrouped: boolean, place: number): boolean => isGrouped && place > 0;
   const last = (isGrouped: boolean, place: number): boolean => isGrouped && place === 7;
   for (const isCorrupt of [onlyFirst, last]) {

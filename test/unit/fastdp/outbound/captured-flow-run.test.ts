@@ -1,4 +1,4 @@
-/** Runs of captured frames: what continues one, and what ends it. */
+/** Tests which frames hit the outbound flow cache and which changes invalidate it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RUN_MS } from '../../../../fastdp/mac-table.js';
@@ -6,7 +6,7 @@ import { CapturedFlowRun } from '../../../../fastdp/outbound/captured-flow-run.j
 
 const NOW = 1000;
 
-test('a run goes on with the same addresses and type', () => {
+test('the outbound flow cache matches only frames with the same MACs and EtherType', () => {
   const run = new CapturedFlowRun();
   const frame = Uint8Array.from({ length: 60 }, (_, i) => i);
   assert.equal(run.continues(frame, 0, 60, NOW, 7), false);

@@ -1,4 +1,7 @@
-/** Who has an address is asked of its owner alone, and of everybody whenever that may be wrong. */
+/**
+ * Tests that ARP and NDP requests are unicast to the known owner of an address, and flooded
+ * whenever the owner is in doubt.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { PATIENCE_MS } from '../../../../fastdp/outbound/directed-arp.js';
@@ -7,22 +10,22 @@ import { Network, type Node, setRoutes } from '../../../sim/world/data-planes.js
 import { ethernet, MAC_A, MAC_ALL, MAC_B, MAC_C } from '../../../sim/world/frames.js';
 import { NAME_A, NAME_B, NAME_C } from '../../../sim/world/two-planes.js';
 
-/** Longer than a question counts as repeated. */
+/** A delay long enough that the next request is not treated as a retry. */
 const LATER_MS = 6_000;
 
 interface Workload {
   readonly node: Node;
   readonly mac: number;
-  /** The last byte of its addresses. */
+  /** Host part of the workload's IPv4 and IPv6 addresses. */
   readonly host: number;
 }
 
-/** How workloads ask and answer, by IPv4 or IPv6. */
+/** Builds address resolution requests and replies, for either ARP or NDP. */
 interface Protocol {
   readonly name: string;
-  /** @param asker 0: it has no address yet */
-  question(mac: number, asker: number, target: number): Uint8Array;
-  answer(from: Workload, to: Workload): Uint8Array;
+  /** Builds a request. An `asker` of 0 means that the sender has no address yet. */
+  request(mac: number, asker: number, target: number): Uint8Array;
+  reply(from: Workload, to: Workload): Uint8Array;
 }
 
 function arp(kind: number, mac: number, sender: number, to: number, target: number): Uint8Array {
@@ -37,8 +40,8 @@ function arp(kind: number, mac: number, sender: number, to: number, target: numb
 
 const ARP: Protocol = {
   name: 'ARP',
-  question: (mac, asker, target) => arp(1, mac, asker, MAC_ALL, target),
-  answer: (from, to) => arp(2, from.mac, from.host, to.mac, to.host),
+  request: (mac, asker, target) => arp(1, mac, asker, MAC_ALL, target),
+  reply: (from, to) => arp(2, from.mac, from.host, to.mac, to.host),
 };
 
 function icmp6(type: number, source: number, about: number, mac: number, to: number): Uint8Array {
@@ -55,21 +58,24 @@ function icmp6(type: number, source: number, about: number, mac: number, to: num
 
 const NEIGHBOUR_DISCOVERY: Protocol = {
   name: 'neighbour discovery',
-  question: (mac, asker, target) => icmp6(135, asker, target, mac, 0x3333_ff00_0000 + target),
-  answer: (from, to) => icmp6(136, from.host, from.host, from.mac, to.mac),
+  request: (mac, asker, target) => icmp6(135, asker, target, mac, 0x3333_ff00_0000 + target),
+  reply: (from, to) => icmp6(136, from.host, from.host, from.mac, to.mac),
 };
 
-interface Rig {
+interface Fixture {
   readonly network: Network;
   readonly a: Workload;
   readonly b: Workload;
   readonly c: Workload;
-  /** @returns what the workloads' hosts b and c hear of it, within a moment. */
+  /** Sends a frame and returns the number of frames delivered on hosts b and c within `forMs`. */
   send(from: Workload, frame: Uint8Array, forMs?: number): [number, number];
 }
 
-/** Three hosts with a workload each; everybody has heard of a and b. */
-function start(protocol: Protocol): Rig {
+/**
+ * Creates three hosts with one workload each. All hosts have already learnt the addresses of
+ * workloads a and b.
+ */
+function start(protocol: Protocol): Fixture {
   const network = new Network();
   const nodes = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name));
   const [na, nb, nc] = nodes as [Node, Node, Node];
@@ -86,8 +92,8 @@ function start(protocol: Protocol): Rig {
     network.run(forMs);
     return [nb.tap.frames.length, nc.tap.frames.length];
   };
-  assert.deepEqual(send(a, protocol.question(a.mac, 1, 2)), [1, 1], 'nobody knows a yet');
-  send(b, protocol.question(b.mac, 2, 1));
+  assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 1], 'nobody knows a yet');
+  send(b, protocol.request(b.mac, 2, 1));
   network.run(LATER_MS);
   return { network, a, b, c, send };
 }
@@ -100,19 +106,19 @@ const destinationOf = ({ tap }: Node): number => {
 for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
   const { name } = protocol;
 
-  test(`${name}: a known owner is asked alone, and nobody else once it has answered`, () => {
+  test(`${name}: a request is unicast to the known owner and not flooded if the owner replies`, () => {
     const { network, a, b, send } = start(protocol);
-    assert.deepEqual(send(a, protocol.question(a.mac, 1, 2)), [1, 0]);
+    assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 0]);
     assert.equal(destinationOf(b.node), b.mac);
-    assert.deepEqual(send(b, protocol.answer(b, a), 2 * PATIENCE_MS), [0, 0]);
+    assert.deepEqual(send(b, protocol.reply(b, a), 2 * PATIENCE_MS), [0, 0]);
     assert.equal(a.node.plane.status(network.nowMs).ownersAsked, 1);
   });
 
-  test(`${name}: a question that is soon repeated goes to all, although it was answered`, () => {
+  test(`${name}: a quickly repeated request is flooded even if the first was answered`, () => {
     const { network, a, b, send } = start(protocol);
     const ask = (): [number, number] => {
-      const heard = send(a, protocol.question(a.mac, 1, 2));
-      send(b, protocol.answer(b, a), 1000);
+      const heard = send(a, protocol.request(a.mac, 1, 2));
+      send(b, protocol.reply(b, a), 1000);
       return heard;
     };
     assert.deepEqual(ask(), [1, 0]);
@@ -121,30 +127,30 @@ for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
     assert.deepEqual(ask(), [1, 0]);
   });
 
-  test(`${name}: whoever has moved without a word is found in a moment`, () => {
+  test(`${name}: an unanswered unicast request is flooded, which finds an owner that moved silently`, () => {
     const { a, b, c, send } = start(protocol);
-    const question = protocol.question(a.mac, 1, 2);
-    assert.deepEqual(send(a, question.slice(), 2 * PATIENCE_MS), [2, 1]);
-    assert.deepEqual(c.node.tap.frames, [question]);
-    send(c, protocol.answer({ ...c, host: 2 }, a));
-    // A question that is repeated goes to all, whoever is thought to have the address.
-    assert.deepEqual(send(a, question.slice()), [0, 1]);
-    assert.deepEqual(send(a, question.slice()), [1, 1]);
-    assert.equal(destinationOf(b.node), Buffer.from(question).readUIntBE(0, 6));
+    const request = protocol.request(a.mac, 1, 2);
+    assert.deepEqual(send(a, request.slice(), 2 * PATIENCE_MS), [2, 1]);
+    assert.deepEqual(c.node.tap.frames, [request]);
+    send(c, protocol.reply({ ...c, host: 2 }, a));
+    // A repeated request is flooded, regardless of the cached owner.
+    assert.deepEqual(send(a, request.slice()), [0, 1]);
+    assert.deepEqual(send(a, request.slice()), [1, 1]);
+    assert.equal(destinationOf(b.node), Buffer.from(request).readUIntBE(0, 6));
   });
 
-  test(`${name}: what others must hear goes to all`, () => {
+  test(`${name}: duplicate address probes, announcements and requests from a changed MAC are flooded`, () => {
     const { network, a, b, send } = start(protocol);
-    assert.deepEqual(send(a, protocol.question(a.mac, 0, 2)), [1, 1], 'search for duplicates');
-    assert.deepEqual(send(a, protocol.question(a.mac, 1, 1)), [1, 1], 'an announcement');
-    assert.deepEqual(send(a, protocol.question(MAC_A + 16, 1, 2)), [1, 1], 'another MAC address');
+    assert.deepEqual(send(a, protocol.request(a.mac, 0, 2)), [1, 1], 'search for duplicates');
+    assert.deepEqual(send(a, protocol.request(a.mac, 1, 1)), [1, 1], 'an announcement');
+    assert.deepEqual(send(a, protocol.request(MAC_A + 16, 1, 2)), [1, 1], 'another MAC address');
     network.run(LATER_MS);
-    send(b, protocol.question(b.mac, 1, 2));
-    assert.deepEqual(send(a, protocol.question(a.mac, 1, 2)), [1, 1], 'it was elsewhere');
+    send(b, protocol.request(b.mac, 1, 2));
+    assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 1], 'it was elsewhere');
   });
 }
 
-test('bytes that only look like a question are left as they are', () => {
+test('malformed ARP requests are flooded rather than converted to unicast', () => {
   const { a, send } = start(ARP);
   for (const [at, value] of [
     [14, 6],
@@ -152,9 +158,9 @@ test('bytes that only look like a question are left as they are', () => {
     [18, 0x0806],
     [22, 0x0999],
   ] as const) {
-    const frame = ARP.question(a.mac, 1, 2);
+    const frame = ARP.request(a.mac, 1, 2);
     writeU16(frame, at, value);
     assert.deepEqual(send(a, frame), [1, 1], `${at}`);
   }
-  assert.deepEqual(send(a, ARP.question(a.mac, 1, 2).subarray(0, 40)), [1, 1], 'cut short');
+  assert.deepEqual(send(a, ARP.request(a.mac, 1, 2).subarray(0, 40)), [1, 1], 'cut short');
 });

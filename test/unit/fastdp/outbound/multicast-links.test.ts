@@ -1,4 +1,7 @@
-/** Streams go to hosts that need them; everything in doubt goes everywhere. */
+/**
+ * Tests that multicast goes only to subscribed hosts, and is flooded when subscriptions are
+ * unknown.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../../../core/mac.js';
@@ -32,11 +35,11 @@ const QUERY = 0x11;
 interface Mesh {
   readonly network: Network;
   readonly nodes: readonly Node[];
-  /** Which nodes write a frame that the first one's workload sends. */
+  /** Sends a frame from the first node and returns the letters of the nodes that deliver it. */
   readonly reached: (frame: Uint8Array) => string;
 }
 
-/** @param links pairs of nodes */
+/** Builds a mesh of `count` nodes. Each link is a pair of node indices. */
 function meshOf(count: number, links: readonly (readonly [number, number])[]): Mesh {
   const network = new Network();
   const nodes = Array.from({ length: count }, (_, i) => network.addNode(0x8200_0000_0001 + i));
@@ -63,7 +66,7 @@ const star = (): Mesh =>
     [2, 3],
   ]);
 
-test('a stream goes to hosts that need it, and to those that have not said', () => {
+test('multicast goes to subscribed hosts and to hosts whose subscriptions are unknown', () => {
   const { nodes, reached } = star();
   const [a, b, c, d] = nodes as [Node, Node, Node, Node];
   assert.equal(reached(stream()), 'bcd');
@@ -80,7 +83,7 @@ test('a stream goes to hosts that need it, and to those that have not said', () 
   assert.equal(reached(stream(5)), 'b');
 });
 
-test('everybody gets what needs no report', () => {
+test('link-local multicast, broadcast and non-IP multicast reach every host regardless of subscriptions', () => {
   const { nodes, reached } = star();
   for (const { name } of nodes) nodes[0]?.plane.setGroups(name, []);
   const all: readonly Uint8Array[] = [
@@ -92,7 +95,7 @@ test('everybody gets what needs no report', () => {
   assert.deepEqual(all.map(reached), ['bcd', 'bcd', 'bcd', 'bcd']);
 });
 
-test('reports go to hosts that need everything, and reach workloads only if one asks', () => {
+test('IGMP reports go only to hosts that receive all groups, and reach workloads only if delivery is enabled', () => {
   const { nodes, reached } = star();
   const [a, b] = nodes as [Node, Node];
   assert.equal(reached(igmp(REPORT)), 'bcd');
@@ -102,15 +105,16 @@ test('reports go to hosts that need everything, and reach workloads only if one 
   a.plane.setGroups(b.name, [GROUP as Mac]);
   assert.equal(reached(igmp(REPORT)), 'cd');
   assert.equal(reached(igmp(QUERY)), 'bcd');
-  // So that the bridge doesn't take it for one of its own querier.
+  // The destination MAC is rewritten to broadcast so that the bridge does not treat the sender as
+  // its querier.
   const [query = new Uint8Array(0)] = b.tap.frames;
   assert.deepEqual(query, Uint8Array.from([...Array(6).fill(0xff), ...igmp(QUERY).slice(6)]));
 });
 
-test('what workloads say is told, but not without limit', () => {
+test('snooped IGMP messages are passed to the control plane through a bounded queue', () => {
   const { network, nodes, reached } = star();
   const { plane } = nodes[0] as Node;
-  const told = (): unknown[] => {
+  const drainMessages = (): unknown[] => {
     const messages: unknown[] = [];
     for (let one = plane.pollGroupMessage(); one !== null; one = plane.pollGroupMessage()) {
       messages.push(one);
@@ -121,7 +125,7 @@ test('what workloads say is told, but not without limit', () => {
   reached(igmp(0x17));
   reached(igmp(QUERY, 3, MAC_B));
   const group = String.fromCharCode(239, 1, 2, 3);
-  assert.deepEqual(told(), [
+  assert.deepEqual(drainMessages(), [
     { type: 'arrived', mac: MAC_A },
     { type: 'report', mac: MAC_A, reports: [{ group, isLeaving: false }] },
     { type: 'report', mac: MAC_A, reports: [{ group, isLeaving: true }] },
@@ -129,12 +133,12 @@ test('what workloads say is told, but not without limit', () => {
     { type: 'router', mac: MAC_B },
   ]);
   for (let i = 0; i < 5_000; i++) network.capture(nodes[0] as Node, igmp(REPORT));
-  const many = told();
+  const many = drainMessages();
   assert.ok(many.length < 2_100, `${many.length} messages`);
   assert.deepEqual(many.at(-1), { type: 'missed' });
 });
 
-test('streams are counted by workload and group', () => {
+test('counts multicast traffic per workload and group', () => {
   const { network, nodes, reached } = star();
   const [a, b, c] = nodes as [Node, Node, Node];
   a.plane.setGroups(b.name, [GROUP as Mac]);
@@ -152,13 +156,13 @@ test('streams are counted by workload and group', () => {
     unaskedCopies: 300,
     droppedCopies: 0,
   });
-  // A connection that only relays would replace stays for it.
+  // Multicast traffic marks the subscriber as active, which keeps its direct connection open.
   assert.deepEqual([...a.active], [b.name]);
   network.run(6_000);
   assert.equal(a.plane.status(network.nowMs).streams[0]?.framesPerSecond, 0);
 });
 
-test('a flood ends at hosts that have not asked for it', () => {
+test('a multicast flood is rate-limited only towards hosts that have not subscribed', () => {
   const [here, listener, ...others] = [1, 2, 3, 4] as PeerName[];
   const links = [listener, ...others].map((remotePeer) => ({ remotePeer }));
   const routes = {
@@ -172,7 +176,8 @@ test('a flood ends at hosts that have not asked for it', () => {
   const bytes = stream();
   const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
   const copies = (nowMs: number) => groups.wayOf(frame, localPeer, nowMs)?.length;
-  // Two of three copies have not been asked for, and 200,000 of these a second are too many.
+  // Two of the three copies go to hosts that have not subscribed. The limit for those is 200,000
+  // per second.
   for (let i = 0; i < 100_000; i++) assert.equal(copies(0), 3);
   assert.equal(copies(0), 1);
   assert.equal(copies(1), 3);

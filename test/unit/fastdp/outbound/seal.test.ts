@@ -1,4 +1,7 @@
-/** Gathering frames into datagrams: nothing lost, changed or out of order within a class. */
+/**
+ * Tests packing frames into datagrams. No frame may be lost, changed or reordered within its DF
+ * class.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -17,7 +20,7 @@ import { datagramOf } from '../bytes.js';
 const LOCAL = 0x8200_0000_00ff as PeerName;
 const KEY = new Uint8Array(32).fill(3);
 
-/** Our end of a connection to a peer, or if we did not dial, that peer's end. */
+/** Creates the local end of a link to a peer, or the peer's end if `outbound` is false. */
 function linkTo(index: number, outbound: boolean, cipher: DataCipher, counters: Counters): Link {
   const peer = (0x8200_0000_0000 + index) as PeerName;
   const [localPeer, remotePeer] = outbound ? [LOCAL, peer] : [peer, LOCAL];
@@ -40,7 +43,7 @@ function linkTo(index: number, outbound: boolean, cipher: DataCipher, counters: 
 
 const routeOf = (link: Link) => ({ link, source: LOCAL, destination: link.remotePeer });
 
-/** The search is over, with an underlay of 1500. */
+/** Completes PMTU discovery for an underlay MTU of 1,500. */
 function settleMtu(link: Link): void {
   link.path.confirm(0);
   link.path.handleControl(1, new Uint8Array(0), 0);
@@ -65,7 +68,7 @@ const frames = fc.array(
   { maxLength: 60 },
 );
 
-test('frames of all sizes arrive unchanged and in order per hop and class', () => {
+test('frames of any size arrive unchanged and in order for each next hop and DF class', () => {
   fc.assert(
     fc.property(frames, fc.constantFrom(...ALL_CIPHERS), fc.boolean(), (list, cipher, known) => {
       const datagrams = new FakeDatagrams();
@@ -116,7 +119,7 @@ test('frames of all sizes arrive unchanged and in order per hop and class', () =
   );
 });
 
-test('small frames of a batch share a datagram, and each class counts for itself', () => {
+test('small frames share a datagram, with separate sequence numbers for DF and non-DF frames', () => {
   const datagrams = new FakeDatagrams();
   const counters = new Counters();
   const sealer = new Sealer(
@@ -145,7 +148,7 @@ test('small frames of a batch share a datagram, and each class counts for itself
   assert.equal(link.traffic.datagramsSent, 2);
 });
 
-test('discarding drops what waits for one link only', () => {
+test('discard() drops the queued frames of the given link only', () => {
   const datagrams = new FakeDatagrams();
   const counters = new Counters();
   const sealer = new Sealer(

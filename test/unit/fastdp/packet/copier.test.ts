@@ -1,10 +1,10 @@
-/** Copying within one memory and between several. */
+/** Tests copying between views of the same ArrayBuffer and of different ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { Copier } from '../../../../fastdp/packet/copier.js';
 
-test('bytes arrive wherever the arrays lie, and nothing else changes', () => {
+test('copies exactly the requested bytes within and between ArrayBuffers', () => {
   const memory = new ArrayBuffer(4096);
   const inside = [new Uint8Array(memory, 100, 1000), new Uint8Array(memory, 1500, 1000)] as const;
   const outside = [new Uint8Array(1000), new Uint8Array(2000).subarray(7, 1007)] as const;

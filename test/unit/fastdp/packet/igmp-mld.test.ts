@@ -1,4 +1,7 @@
-/** Reports of Linux 6 and queries that it answered, captured as they are here. */
+/**
+ * Tests IGMP and MLD parsing and query building. The hex frames are reports captured from Linux 6
+ * and queries that it answered.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
@@ -33,12 +36,12 @@ const frameOf = (hex: string): Frame => {
   const bytes = fromHex(`ffff${hex}`);
   return parseFrame(new Frame(), bytes, 2, bytes.length - 2);
 };
-const said = (hex: string): string[] =>
+const describeReports = (hex: string): string[] =>
   readReports(frameOf(hex)).map(
     ({ group, isLeaving }) => `${isLeaving ? 'leaves' : 'joins'} ${formatGroup(group)}`,
   );
 const kindOf = (hex: string): GroupFrame => groupFrameKind(frameOf(hex));
-/** An IGMP message of 8 bytes or more, from a sender without options. */
+/** Wraps a hex IGMP message in an IPv4 packet without options and returns the frame as hex. */
 const igmp = (message: string): string => {
   const packet = ipv4Packet({ payloadBytes: message.length / 2, df: false });
   packet[9] = 2;
@@ -48,58 +51,63 @@ const igmp = (message: string): string => {
 const mld1 = (type: string, group: string): string =>
   `${MLD_HEAD}${type}00000000000000${group.padEnd(32, '0')}`;
 
-test('reports of all versions', () => {
-  assert.deepEqual(said(JOIN_4), ['joins 239.1.2.3']);
-  assert.deepEqual(said(LEAVE_4), ['leaves 239.1.2.3']);
-  // Neighbour discovery needs no report.
-  assert.deepEqual(said(JOIN_6), ['joins ff15::42']);
-  assert.deepEqual(said(igmp('12000000ef010203')), ['joins 239.1.2.3']);
-  assert.deepEqual(said(igmp('16000000ef010203')), ['joins 239.1.2.3']);
-  assert.deepEqual(said(igmp('17000000ef010203')), ['leaves 239.1.2.3']);
-  assert.deepEqual(said(igmp('16000000e00000fb')), []);
-  assert.deepEqual(said(mld1('83', 'ff15')), ['joins ff15::']);
-  assert.deepEqual(said(mld1('84', 'ff15')), ['leaves ff15::']);
+test('parses membership reports of IGMP v1 to v3 and MLD v1 and v2', () => {
+  assert.deepEqual(describeReports(JOIN_4), ['joins 239.1.2.3']);
+  assert.deepEqual(describeReports(LEAVE_4), ['leaves 239.1.2.3']);
+  // The solicited-node group in this report is ignored, because NDP is always flooded.
+  assert.deepEqual(describeReports(JOIN_6), ['joins ff15::42']);
+  assert.deepEqual(describeReports(igmp('12000000ef010203')), ['joins 239.1.2.3']);
+  assert.deepEqual(describeReports(igmp('16000000ef010203')), ['joins 239.1.2.3']);
+  assert.deepEqual(describeReports(igmp('17000000ef010203')), ['leaves 239.1.2.3']);
+  assert.deepEqual(describeReports(igmp('16000000e00000fb')), []);
+  assert.deepEqual(describeReports(mld1('83', 'ff15')), ['joins ff15::']);
+  assert.deepEqual(describeReports(mld1('84', 'ff15')), ['leaves ff15::']);
 });
 
-test('a report counts behind any headers, as workloads read it there', () => {
+test('finds an MLD report after any chain of IPv6 extension headers', () => {
   const [head, icmp] = [MLD_HEAD.slice(0, 108), '8300000000000000ff15'.padEnd(48, '0')];
   const behind = (first: string, headers: string): string =>
     `${head.slice(0, 40)}${first}${head.slice(42)}${headers}${icmp}`;
-  assert.deepEqual(said(behind('3a', '')), ['joins ff15::']);
+  assert.deepEqual(describeReports(behind('3a', '')), ['joins ff15::']);
   const options = `3c00${'0'.repeat(12)}2c01${'0'.repeat(28)}3a${'0'.repeat(14)}`;
-  assert.deepEqual(said(behind('3c', options)), ['joins ff15::']);
+  assert.deepEqual(describeReports(behind('3c', options)), ['joins ff15::']);
 });
 
-test('records with sources and further data', () => {
+test('parses IGMPv3 group records with source lists and auxiliary data', () => {
   const records =
-    // Only from a source; a source less, with a word of further data; from all but one source.
+    // Three records: include one source, block one source (with auxiliary data), and exclude one
+    // source.
     '01000001ef0101010a000001' + '06010001ef0101020a00000111111111' + '02000001ef0101030a000001';
-  assert.deepEqual(said(igmp(`2200000000000003${records}`)), [
+  assert.deepEqual(describeReports(igmp(`2200000000000003${records}`)), [
     'joins 239.1.1.1',
     'leaves 239.1.1.2',
     'joins 239.1.1.3',
   ]);
 });
 
-test('a report counts as far as it goes', () => {
+test('parses the complete records of a truncated membership report', () => {
   const two = '04000000ef01010104000000ef010102';
-  assert.deepEqual(said(igmp(`220000000000ffff${two}`)).length, 2);
-  assert.deepEqual(said(igmp(`2200000000000002${two.slice(0, -2)}`)), ['joins 239.1.1.1']);
-  assert.deepEqual(said(igmp(`22000000000000020400ffffef010101${two}`)), ['joins 239.1.1.1']);
+  assert.deepEqual(describeReports(igmp(`220000000000ffff${two}`)).length, 2);
+  assert.deepEqual(describeReports(igmp(`2200000000000002${two.slice(0, -2)}`)), [
+    'joins 239.1.1.1',
+  ]);
+  assert.deepEqual(describeReports(igmp(`22000000000000020400ffffef010101${two}`)), [
+    'joins 239.1.1.1',
+  ]);
   for (let bytes = 14; bytes < JOIN_6.length / 2; bytes++) {
     const frame = frameOf(JOIN_6.slice(0, bytes * 2));
     if (groupFrameKind(frame) === GroupFrame.report) readReports(frame);
   }
 });
 
-test('what everybody gets, and what only listeners get', () => {
+test('classifies multicast frames as flooded traffic, subscriber-only traffic, reports or queries', () => {
   const to = (group: string): string => {
     const packet = ipv4Packet({ payloadBytes: 20, df: true });
     packet.set(fromHex(group), 16);
     return toHex(ethernet(0x0800, packet, undefined, 0x0100_5e00_00fb));
   };
   assert.equal(kindOf(to('e00000fb')), GroupFrame.everybody);
-  // It has the same address on the wire as mDNS.
+  // 239.128.0.251 maps to the same multicast MAC as mDNS.
   assert.equal(kindOf(to('ef8000fb')), GroupFrame.stream);
   assert.equal(kindOf(to('ffffffff')), GroupFrame.everybody);
   assert.equal(kindOf(toHex(tagged(1, 0x0800, fromHex(to('ef8000fb')).slice(14)))), 0);
@@ -113,32 +121,32 @@ test('what everybody gets, and what only listeners get', () => {
   assert.deepEqual(scopes, [0, 0, 0, ...Array(13).fill(GroupFrame.stream)]);
 });
 
-test('queries as Linux answers them', () => {
+test('builds IGMP and MLD queries in the format that Linux answers', () => {
   const from = 0x8a00_0000_0001 as Mac;
   const v4 = readGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
-  const ask = (question: Partial<GroupQuestion>): string =>
-    toHex(buildQuery({ family: 4, group: null, to: null, responseMs: 500, ...question }, from));
-  // The bridge sees only the general query of IGMP.
+  const queryHex = (overrides: Partial<GroupQuestion>): string =>
+    toHex(buildQuery({ family: 4, group: null, to: null, responseMs: 500, ...overrides }, from));
+  // Only the general IGMP query uses a multicast MAC, so the bridge snoops no other query.
   assert.equal(
-    ask({}),
+    queryHex({}),
     '01005e0000018a0000000001080046c00024000000000102441300000000e0000001' +
       '940400001105ecfa0000000002000000',
   );
   assert.equal(
-    ask({ group: v4, responseMs: 800 }),
+    queryHex({ group: v4, responseMs: 800 }),
     'ffffffffffff8a0000000001080046c00024000000000102331000000000ef010203' +
       '940400001108fbf2ef01020302000000',
   );
   const general6 =
     '8a000000000186dd6000000000240001fe80000000000000880000fffe000001ff020000000000000000000000000001' +
     '3a000502000001008200f52e01f400000000000000000000000000000000000002000000';
-  assert.equal(ask({ family: 6 }), `ffffffffffff${general6}`);
-  assert.equal(ask({ family: 6, to: 0x0200_0000_0001 as Mac }), `020000000001${general6}`);
-  assert.equal(kindOf(ask({})), GroupFrame.router);
-  assert.equal(kindOf(ask({ family: 6 })), GroupFrame.router);
+  assert.equal(queryHex({ family: 6 }), `ffffffffffff${general6}`);
+  assert.equal(queryHex({ family: 6, to: 0x0200_0000_0001 as Mac }), `020000000001${general6}`);
+  assert.equal(kindOf(queryHex({})), GroupFrame.router);
+  assert.equal(kindOf(queryHex({ family: 6 })), GroupFrame.router);
 });
 
-test('addresses of groups on the wire', () => {
+test('maps IPv4 and IPv6 groups to their multicast MAC addresses', () => {
   const macOf = (...bytes: number[]): string =>
     groupMac(String.fromCharCode(...bytes) as Group).toString(16);
   assert.equal(macOf(239, 129, 2, 3), '1005e010203');

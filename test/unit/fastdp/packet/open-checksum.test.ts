@@ -1,4 +1,6 @@
-/** Open checksums: found, completed, and never seen where there is none. */
+/**
+ * Tests detection and completion of partial checksums, and that other frames are left unchanged.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -14,7 +16,7 @@ const shape = fc.record({
   payload: fc.uint8Array({ maxLength: 1500 }),
 });
 
-test('an open checksum is found and completed at any offset', () => {
+test('detects and completes a partial TCP checksum at any buffer offset', () => {
   fc.assert(
     fc.property(shape, fc.nat(9), (spec, lead) => {
       const { bytes, ipAt, transportAt } = ipFrame(spec);
@@ -35,7 +37,7 @@ test('an open checksum is found and completed at any offset', () => {
   );
 });
 
-test('that of UDP is completed, too, and zero becomes its equal', () => {
+test('completes a partial UDP checksum and writes zero as 0xffff', () => {
   for (const packet of [ipv4Packet({ payloadBytes: 8, df: true }), ipv6Packet(8)]) {
     const frame = ethernet(packet.length === 28 ? 0x0800 : 0x86dd, packet);
     const at = frame.length - 8;
@@ -47,7 +49,7 @@ test('that of UDP is completed, too, and zero becomes its equal', () => {
       pseudo += view.getUint16(i);
     }
     pseudo = (pseudo & 0xffff) + (pseudo >>> 16);
-    // Ports and length chosen so that the whole sums up to ffff.
+    // Choose the ports and length so that the checksum computes to zero.
     view.setUint16(at, 0xffff - pseudo - 8);
     view.setUint16(at + 2, 0);
     view.setUint16(at + 4, 8);
@@ -57,7 +59,7 @@ test('that of UDP is completed, too, and zero becomes its equal', () => {
   }
 });
 
-test('complete ones, fragments, padded and cut frames are left alone', () => {
+test('finds no partial checksum in complete, fragmented, padded or truncated frames', () => {
   const open = new OpenChecksum();
   const built = ipFrame({ payload: Uint8Array.of(1, 2, 3, 4) });
   assert.equal(open.find(built.bytes, 0, built.bytes.length), false);
@@ -74,7 +76,7 @@ test('complete ones, fragments, padded and cut frames are left alone', () => {
   }
 });
 
-test('any bytes never throw, and nothing but the field changes', () => {
+test('checksum completion never throws on random input and changes only the checksum field', () => {
   const open = new OpenChecksum();
   const any = fc.oneof(
     fc.uint8Array({ maxLength: 100 }),

@@ -1,4 +1,4 @@
-/** Each host writes its own pages, and nobody else does. */
+/** Tests the replicated record store, in which only a record's origin host may publish it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromUtf8, toHex, utf8 } from '../../../../core/bytes.js';
@@ -13,8 +13,8 @@ const [ALICE, BOB, MALLORY] = [11, 12, 13] as [PeerName, PeerName, PeerName];
 const WORDS = 9;
 const keyFor = (name: PeerName): HostKey => new HostKey(new Uint8Array(32).fill(name));
 
-/** Keys, the topology and the time are the test's. */
-class World {
+/** Shared test state: the clocks, the host keys and the set of hosts in the topology. */
+class SharedState {
   nowMs = 1000;
   wallMs = 1_700_000_000_000;
   readonly keys = new Map([ALICE, BOB, MALLORY].map((name) => [name, keyFor(name)]));
@@ -26,10 +26,10 @@ class Host {
   readonly book: Book;
   readonly counts: string[] = [];
   sent: Uint8Array[] = [];
-  readonly #world: World;
+  readonly #world: SharedState;
   readonly #words = new Map<PeerName, readonly string[]>();
 
-  constructor(world: World, self: PeerName) {
+  constructor(world: SharedState, self: PeerName) {
     this.#world = world;
     const keyOf = (name: PeerName) => world.keys.get(name)?.publicKey ?? null;
     this.book = new Book({
@@ -56,7 +56,7 @@ class Host {
     this.book.write(subject, number, utf8(text));
   }
 
-  hear(...payloads: readonly Uint8Array[]): void {
+  receive(...payloads: readonly Uint8Array[]): void {
     for (const one of payloads) this.book.onGossip(one, MALLORY, this.#world.nowMs);
   }
 
@@ -72,7 +72,7 @@ class Host {
     return (this.#words.get(author) ?? []).join(' ');
   }
 
-  /** Hosts or keys have changed before. */
+  /** Notifies the store that hosts or keys have changed, then advances the clock by `ms`. */
   pass(ms: number): void {
     this.book.reviewSoon();
     const endMs = this.#world.nowMs + ms;
@@ -85,13 +85,13 @@ class Host {
   }
 }
 
-const hosts = (world = new World()): [Host, Host, World] => [
+const hosts = (world = new SharedState()): [Host, Host, SharedState] => [
   new Host(world, ALICE),
   new Host(world, BOB),
   world,
 ];
 
-test('the format is the one of the reference, signed by Python', () => {
+test('the record encoding and signature match an independent Python implementation', () => {
   const author = parsePeerName('0a:00:00:00:00:01');
   const page = { author, subject: 9, number: 7, version: 9, content: utf8('page') };
   const key = new HostKey(Uint8Array.from({ length: 32 }, (_, at) => at));
@@ -104,26 +104,26 @@ test('the format is the one of the reference, signed by Python', () => {
   assert.equal(toHex(payload), `0a0000000001090007${'0'.repeat(11)}940${signed}000470616765`);
 });
 
-test('the newest version of a page counts, whatever comes last', () => {
+test('the highest version of a record wins regardless of arrival order', () => {
   const [alice, bob] = hosts();
   alice.write('old');
   alice.write('second', 1);
   alice.write('new');
-  bob.hear(...[...alice.sent].reverse());
+  bob.receive(...[...alice.sent].reverse());
   assert.equal(bob.of(ALICE), 'second new');
   assert.deepEqual(bob.book.parts.digests(), alice.book.parts.digests());
-  // A broadcast goes on to other branches, with what is the newest here.
+  // Relaying a stale broadcast forwards the newest version known locally.
   const relayed = bob.book.onGossipBroadcast(alice.sent[0] as Uint8Array, ALICE, 0);
   assert.deepEqual([...(relayed?.encode() ?? [])], [alice.sent[2]]);
   alice.write('', 1);
-  bob.hear(...alice.sent);
+  bob.receive(...alice.sent);
   assert.equal(bob.of(ALICE), 'new');
 });
 
-test('nobody speaks for another host', () => {
+test('rejects records that are not signed by their origin', () => {
   const [alice, bob] = hosts();
   alice.write('true');
-  bob.hear(...alice.sent);
+  bob.receive(...alice.sent);
   const [own] = alice.pages() as [Page];
   const later = { ...own, version: own.version + 1 };
   const forgeries: Page[] = [
@@ -132,18 +132,18 @@ test('nobody speaks for another host', () => {
     { ...later, signature: signPage(keyFor(MALLORY), later) },
     { ...later, author: BOB },
   ];
-  bob.hear(...encodePages(forgeries));
+  bob.receive(...encodePages(forgeries));
   assert.equal(bob.of(ALICE), 'true');
   assert.deepEqual(bob.counts, Array(4).fill('pages-forged'));
   assert.equal(bob.pages().length, 1);
 });
 
-test('a page waits for the key and the links of its author, and for its return', () => {
+test("a record takes effect only while its origin's key is known and the origin is in the topology", () => {
   const [alice, bob, world] = hosts();
   alice.write('web');
   world.keys.delete(ALICE);
   world.present.delete(ALICE);
-  bob.hear(...alice.sent);
+  bob.receive(...alice.sent);
   world.present.add(ALICE);
   bob.pass(500);
   assert.equal(bob.of(ALICE), '');
@@ -166,135 +166,136 @@ test('a page waits for the key and the links of its author, and for its return',
   assert.equal(bob.book.nextTimeout(), null);
 });
 
-test('what was said with another key counts only while that is the key of the host', () => {
+test("a record is valid only while the key that signed it is the origin's current key", () => {
   const [alice, bob, world] = hosts();
   alice.write('mine');
   const [own] = alice.pages() as [Page];
   const forged = { ...own, version: 2 ** 48 - 1, content: utf8('stolen') };
   const signed = { ...forged, signature: signPage(keyFor(MALLORY), forged) };
   world.present.delete(ALICE);
-  bob.hear(...encodePages([signed]), ...alice.sent);
+  bob.receive(...encodePages([signed]), ...alice.sent);
   world.present.add(ALICE);
   bob.pass(500);
   assert.equal(bob.of(ALICE), 'mine', 'a higher version that waits keeps out no other one');
   world.keys.set(ALICE, keyFor(MALLORY));
   bob.pass(500);
-  bob.hear(...encodePages([signed]));
+  bob.receive(...encodePages([signed]));
   assert.equal(bob.of(ALICE), 'stolen');
   world.keys.set(ALICE, keyFor(ALICE));
   bob.pass(500);
   assert.equal(bob.of(ALICE), '');
-  bob.hear(...alice.state());
+  bob.receive(...alice.state());
   assert.equal(bob.of(ALICE), 'mine');
 });
 
-test('after a restart the pages of the last run are gone, also with a clock that was ahead', () => {
+test('a restarted host supersedes its old records, even if its clock was previously ahead', () => {
   for (const aheadMs of [0, 365 * 86_400_000]) {
-    const world = new World();
+    const world = new SharedState();
     world.wallMs += aheadMs;
     const [first, bob] = hosts(world);
     first.write('old', 0);
     first.write('older', 1);
-    bob.hear(...first.sent);
+    bob.receive(...first.sent);
     world.wallMs -= aheadMs - 5_000;
     const second = new Host(world, ALICE);
     second.write('new');
-    second.hear(...bob.state());
-    bob.hear(...second.state());
+    second.receive(...bob.state());
+    bob.receive(...second.state());
     assert.equal(bob.of(ALICE), 'new');
     assert.deepEqual(bob.book.parts.digests(), second.book.parts.digests());
   }
 });
 
-test('two pages with one version, after a disk was set back: all keep the same', () => {
+test('all hosts pick the same winner when two different records have the same version', () => {
   const [first, bob, world] = hosts();
   const carol = new Host(world, MALLORY);
   const again = new Host(world, ALICE);
   first.write('one');
   again.write('two');
-  bob.hear(...first.sent, ...again.sent);
-  carol.hear(...again.sent, ...first.sent);
+  bob.receive(...first.sent, ...again.sent);
+  carol.receive(...again.sent, ...first.sent);
   assert.equal(bob.of(ALICE), carol.of(ALICE));
 });
 
-test('some pages last longer than their author is here, as long as it is a member', () => {
+test("persistent records outlive their origin's absence for as long as it remains a member", () => {
   const [alice, bob, world] = hosts();
   const LASTING = 200;
   alice.write('I run', 0, LASTING);
   alice.write('web');
   world.present.delete(ALICE);
-  bob.hear(...alice.sent);
+  bob.receive(...alice.sent);
   bob.pass(40_000);
   assert.deepEqual(
     bob.pages().map(({ subject }) => subject),
     [LASTING],
   );
-  // It comes back without its disk, and what it has said is still true.
+  // The origin returns without its saved state and adopts its persistent record from a peer.
   const again = new Host(world, ALICE);
-  again.hear(...bob.state());
+  again.receive(...bob.state());
   assert.equal(fromUtf8(again.pages()[0]?.content ?? new Uint8Array(0)), 'I run');
   world.keys.delete(ALICE);
   bob.pass(40_000);
   assert.equal(bob.pages().length, 0);
 });
 
-test('without a password, what lasts does so for a week', () => {
-  const world = new World();
+test('without a password, a persistent record expires after a week', () => {
+  const world = new SharedState();
   world.hasKeys = false;
   const [alice, bob] = hosts(world);
   alice.write('I run', 0, 200);
   world.present.delete(ALICE);
-  bob.hear(...alice.sent);
+  bob.receive(...alice.sent);
   assert.equal(bob.pages().length, 1);
   world.wallMs += 8 * 86_400_000;
   bob.pass(6_000);
-  bob.hear(...alice.sent);
+  bob.receive(...alice.sent);
   bob.pass(40_000);
   assert.equal(bob.pages().length, 0);
 });
 
-test('subjects that nobody reads here are kept, and so is what has no meaning', () => {
+test('stores records of unknown types and records that fail to decode', () => {
   const [alice, bob] = hosts();
   alice.write('from the future', 0, 77);
   alice.write('poison');
-  bob.hear(...alice.sent);
+  bob.receive(...alice.sent);
   assert.deepEqual(bob.pages(), alice.pages());
   assert.equal(bob.of(ALICE), '');
   assert.deepEqual(bob.counts, ['pages-unreadable']);
 });
 
-test('without a password everybody is believed, and a made-up last version harms nobody', () => {
-  const world = new World();
+test('without a password, records are unsigned and a forged maximum version does not block the origin', () => {
+  const world = new SharedState();
   world.hasKeys = false;
   const [alice, bob] = hosts(world);
   alice.write('web');
   assert.equal(alice.pages()[0]?.signature, null);
   const [own] = alice.pages() as [Page];
-  alice.hear(...encodePages([{ ...own, version: 2 ** 48 - 1, content: utf8('lie') }]));
+  alice.receive(...encodePages([{ ...own, version: 2 ** 48 - 1, content: utf8('lie') }]));
   alice.write('web');
-  bob.hear(...alice.state());
+  bob.receive(...alice.state());
   assert.equal(bob.of(ALICE), 'web');
 });
 
-test('checks are limited for each neighbour, and nothing gets lost by that', () => {
+test('signature checks are rate-limited per neighbour, and deferred records are processed later', () => {
   const [alice, bob, world] = hosts();
   alice.write('first');
   const [own] = alice.pages() as [Page];
-  for (let i = 0; i < 1_000; i++) bob.hear(...encodePages([{ ...own, version: own.version + 9 }]));
-  bob.hear(...alice.sent);
+  for (let i = 0; i < 1_000; i++)
+    bob.receive(...encodePages([{ ...own, version: own.version + 9 }]));
+  bob.receive(...alice.sent);
   assert.equal(bob.of(ALICE), '');
   world.nowMs += 100;
   bob.pass(1_000);
   assert.equal(bob.of(ALICE), 'first');
 });
 
-test('an author that writes too much has no pages until it is gone', () => {
+test('drops all records of an origin that exceeds its storage quota', () => {
   const [alice, bob, world] = hosts();
   const text = 'x'.repeat(32 * 1024);
   for (let number = 0; number < 520; number++) alice.write(text, number);
   for (const payload of alice.sent) {
     world.nowMs += 1;
-    bob.hear(payload);
+    bob.receive(payload);
   }
   assert.equal(bob.pages().length, 0);
   assert.deepEqual(bob.counts, ['pages-too-many']);

@@ -1,4 +1,7 @@
-/** Two ends that compare digests agree afterwards, and send little else than what differs. */
+/**
+ * Tests digest-based gossip synchronisation. Two peers must converge while sending little more than
+ * the entries that differ.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ByteWriter, utf8 } from '../../../../core/bytes.js';
@@ -13,15 +16,17 @@ import {
 import type { AnyChannel, GossipChannel, GossipData } from '../../../../mesh/gossip-channel.js';
 import { forSeeds, SeededRandom } from '../../../sim/world/seeded-random.js';
 
-/** Numbered parts with versions; the higher one wins. */
+/**
+ * A gossip channel whose state is a set of numbered, versioned entries. The higher version wins.
+ */
 class Versions implements GossipChannel {
   readonly name = 'versions';
   readonly known = new Map<number, number>();
-  /** Parts that came in. */
+  /** Number of entries received. */
   received = 0;
   readonly parts = {
     digests: () => new Map([...this.known].map(([key, version]) => [key, digestOf(`${version}`)])),
-    stateOf: (keys: ReadonlySet<number>) => this.#news([...keys]),
+    stateOf: (keys: ReadonlySet<number>) => this.#encodeEntries([...keys]),
   };
 
   onGossip(payload: Uint8Array): null {
@@ -39,10 +44,10 @@ class Versions implements GossipChannel {
   onGossipUnicast(): void {}
 
   completeState(): GossipData {
-    return this.#news([...this.known.keys()]);
+    return this.#encodeEntries([...this.known.keys()]);
   }
 
-  #news(keys: readonly number[]): GossipData {
+  #encodeEntries(keys: readonly number[]): GossipData {
     const payload = Buffer.from(JSON.stringify(keys.map((key) => [key, this.known.get(key)])));
     return { encode: () => [payload], merge: () => assert.fail('nothing waits') };
   }
@@ -51,7 +56,7 @@ class Versions implements GossipChannel {
 const answerOne = (payload: Uint8Array, channels: ReadonlyMap<string, AnyChannel>): DigestAnswer =>
   answerDigests(payload, channels)[0] as DigestAnswer;
 
-/** @returns the bytes of all digests. */
+/** Runs a full digest exchange and returns the total size of the digest messages in bytes. */
 function compare(first: Versions, second: Versions): number {
   let bytes = 0;
   let [from, to] = [first, second];
@@ -68,7 +73,7 @@ function compare(first: Versions, second: Versions): number {
   return bytes;
 }
 
-test('after a comparison both ends know the same, and equal ones say little', () => {
+test('a digest exchange converges both peers, and costs under 30 bytes when they already agree', () => {
   forSeeds(9100, 30, (random) => {
     const [a, b] = [new Versions(), new Versions()];
     const count = 1 + random.below(600);
@@ -89,7 +94,7 @@ test('after a comparison both ends know the same, and equal ones say little', ()
   });
 });
 
-test('the first steps of all channels go together', () => {
+test('the initial digests of all channels are merged into one message', () => {
   const [a, b] = [new Versions(), new Versions()];
   a.known.set(1, 1);
   const other = { ...b, name: 'other', parts: a.parts };
@@ -109,17 +114,17 @@ test('the first steps of all channels go together', () => {
   );
 });
 
-test('who only relays a channel asks for the whole state', () => {
+test('a peer that only relays a channel requests its full state', () => {
   const channel = new Versions();
   channel.known.set(1, 1);
-  const [question] = [...compareState(channel).encode()] as [Uint8Array];
-  const { reply } = answerOne(question, new Map());
-  const [wish] = [...(reply?.encode() ?? [])] as [Uint8Array];
-  const answer = answerOne(wish, new Map([[channel.name, channel]]));
+  const [request] = [...compareState(channel).encode()] as [Uint8Array];
+  const { reply } = answerOne(request, new Map());
+  const [stateRequest] = [...(reply?.encode() ?? [])] as [Uint8Array];
+  const answer = answerOne(stateRequest, new Map([[channel.name, channel]]));
   assert.deepEqual([...(answer.state?.encode() ?? [])], [...channel.completeState().encode()]);
 });
 
-test('random bytes give an answer or a DecodeError', () => {
+test('a corrupt digest message either gets a response or throws a DecodeError', () => {
   const random = new SeededRandom(9200);
   const channel = new Versions();
   for (let key = 0; key < 100; key++) channel.known.set(key, 1);
@@ -136,11 +141,11 @@ test('random bytes give an answer or a DecodeError', () => {
   }
 });
 
-test('a neighbour that claims millions of parts is not asked for all of them', () => {
+test('the digest request stays bounded when a neighbour advertises a huge number of entries', () => {
   const channel = new Versions();
   const channels = new Map([[channel.name, channel]]);
   const name = utf8(channel.name);
-  /** Says to have parts that we lack. */
+  /** Builds a digest message that advertises `count` entries unknown to the receiver. */
   const claim = (first: number, count: number): Uint8Array => {
     const writer = new ByteWriter().u8(1).u8(name.length).bytes(name).u16be(1).u16be(1).u16be(0);
     for (let i = 0; i < count; i++) writer.u48be(first + i).u64be(1n);
@@ -152,7 +157,7 @@ test('a neighbour that claims millions of parts is not asked for all of them', (
     assert.ok(reply);
     waiting = waiting === null ? reply : waiting.merge(reply);
   }
-  const [question] = [...(waiting?.encode() ?? [])] as [Uint8Array];
-  assert.ok(question.length < MAX_DIGESTS_BYTES, `${question.length} bytes`);
+  const [request] = [...(waiting?.encode() ?? [])] as [Uint8Array];
+  assert.ok(request.length < MAX_DIGESTS_BYTES, `${request.length} bytes`);
   assert.throws(() => answerDigests(claim(0, 100_000), channels), DecodeError);
 });

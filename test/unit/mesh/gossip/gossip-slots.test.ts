@@ -1,4 +1,7 @@
-/** What waits for a slow connection merges, in bounded room. */
+/**
+ * Tests the per-connection gossip send queue, which merges pending updates and bounds its memory
+ * use.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromUtf8, utf8 } from '../../../../core/bytes.js';
@@ -18,7 +21,7 @@ function drain(slots: GossipSlots): string[] {
   return messages;
 }
 
-test('updates of a channel merge; broadcasts merge per source', () => {
+test('pending updates are merged per channel, and pending broadcasts per source', () => {
   const slots = newSlots();
   slots.offerGossip('a', new Words(['one']));
   slots.offerBroadcast('a', name(5), new Words(['b1']));
@@ -33,7 +36,7 @@ test('updates of a channel merge; broadcasts merge per source', () => {
   assert.equal(slots.next(), null);
 });
 
-test('channels take turns', () => {
+test('the send queue serves gossip channels round-robin', () => {
   const slots = newSlots();
   slots.offerBroadcast('busy', name(5), new Words(['1']));
   slots.offerBroadcast('busy', name(6), new Words(['2']));
@@ -45,7 +48,7 @@ test('channels take turns', () => {
   ]);
 });
 
-test('data that encodes to several payloads, or to none, is sent as such', () => {
+test('gossip data that encodes to zero or several payloads yields one message per payload', () => {
   const slots = newSlots();
   const data = (payloads: readonly string[]) => ({
     encode: () => payloads.map(utf8),
@@ -56,7 +59,7 @@ test('data that encodes to several payloads, or to none, is sent as such', () =>
   assert.deepEqual(drain(slots), ['gossip double 1: x', 'gossip double 1: y']);
 });
 
-test('unicasts keep their order, alternate with other gossip, and are refused beyond the limit', () => {
+test('queued unicasts keep their order, do not starve other gossip and are rejected above the limit', () => {
   const slots = newSlots();
   slots.offerGossip('a', new Words(['news']));
   for (let i = 0; i < MAX_UNICASTS; i++) {
@@ -74,7 +77,7 @@ test('unicasts keep their order, alternate with other gossip, and are refused be
   assert.equal(slots.offerUnicast('a', name(2), name(3), utf8('x')), true, 'room again');
 });
 
-test('the memory of pending data is counted, and is zero after all was sent', () => {
+test('the pending byte count returns to zero when the send queue is drained or shed', () => {
   const slots = newSlots();
   const large = new Uint8Array(1000);
   slots.offerGossip('a', new SurrogateData(large));
@@ -105,7 +108,7 @@ test('a small pending message does not keep a large buffer alive', () => {
   assert.equal(news.encode()[0]?.buffer.byteLength, 10);
 });
 
-test('unicasts are bounded in bytes', () => {
+test("rejects a unicast that would exceed the queue's byte limit", () => {
   const slots = newSlots();
   const large = new Uint8Array(9 * 1024 * 1024);
   assert.equal(slots.offerUnicast('a', name(2), name(3), large), true);

@@ -1,4 +1,6 @@
-/** Channels that are passed on without being understood. */
+/**
+ * Tests surrogate channels, which relay gossip for channels that this router does not implement.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toHex, utf8 } from '../../../../core/bytes.js';
@@ -12,7 +14,7 @@ import {
   SurrogateData,
 } from '../../../../mesh/gossip/surrogate-channel.js';
 
-test('the same payload is relayed once in 30 s', () => {
+test('a surrogate channel relays a duplicate payload at most once in 30 s', () => {
   const channel = new SurrogateChannel('x');
   const gossip = (text: string, nowMs: number) =>
     channel.onGossip(utf8(text), UNKNOWN_PEER, nowMs)?.encode().map(toHex) ?? null;
@@ -20,25 +22,25 @@ test('the same payload is relayed once in 30 s', () => {
   assert.equal(gossip('a', 10), null);
   assert.deepEqual(gossip('b', 20), [toHex(utf8('b'))]);
   assert.equal(gossip('a', SURROGATE_MEMORY_MS), null);
-  // Only something new makes it forget.
+  // Expired hashes are pruned only when a new payload arrives.
   assert.notEqual(gossip('c', SURROGATE_MEMORY_MS + 5), null);
   assert.notEqual(gossip('a', SURROGATE_MEMORY_MS + 6), null);
   assert.equal(gossip('b', SURROGATE_MEMORY_MS + 7), null);
 });
 
-test('broadcasts are always relayed', () => {
+test('a surrogate channel relays broadcasts without deduplication', () => {
   const channel = new SurrogateChannel('x');
   assert.notEqual(channel.onGossipBroadcast(utf8('a')), null);
   assert.notEqual(channel.onGossipBroadcast(utf8('a')), null);
 });
 
-test('the number of remembered digests is limited', () => {
+test('a surrogate channel keeps a bounded number of payload hashes', () => {
   const channel = new SurrogateChannel('x');
   for (let i = 0; i < MAX_REMEMBERED + 100; i++) channel.onGossip(utf8(`${i}`), UNKNOWN_PEER, i);
   assert.equal(channel.rememberedCount, MAX_REMEMBERED);
 });
 
-test('pending payloads are not merged, are limited, and shared objects stay unchanged', () => {
+test('merging surrogate data appends payloads up to a limit without mutating the inputs', () => {
   const [a, b] = [new SurrogateData(utf8('a')), new SurrogateData(utf8('b'))];
   const merged = a.merge(b);
   assert.deepEqual(merged.encode().map(toHex), ['61', '62']);

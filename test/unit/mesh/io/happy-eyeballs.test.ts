@@ -1,4 +1,4 @@
-/** Which of several addresses gets the connection, on sockets that do what the test says. */
+/** Tests Happy Eyeballs address selection with fake sockets. */
 import assert from 'node:assert/strict';
 import { Socket } from 'node:net';
 import { mock, type TestContext, test } from 'node:test';
@@ -6,7 +6,7 @@ import { HappyEyeballs, HEAD_START_MS } from '../../../../mesh/io/happy-eyeballs
 
 const TIMEOUT_MS = 10_000;
 
-function call(t: TestContext, addresses: readonly string[]) {
+function dial(t: TestContext, addresses: readonly string[]) {
   mock.timers.enable({ apis: ['setTimeout'] });
   t.after(() => mock.timers.reset());
   const sockets = new Map<string, Socket>();
@@ -29,8 +29,8 @@ function call(t: TestContext, addresses: readonly string[]) {
   return { attempt, sockets, outcomes, fail, isOpen };
 }
 
-test('the second address has to wait a moment, but a distant first one may still win', (t) => {
-  const { sockets, outcomes, isOpen } = call(t, ['a', 'b', 'c']);
+test('the second address is dialled after a delay, and a slow first address can still win', (t) => {
+  const { sockets, outcomes, isOpen } = dial(t, ['a', 'b', 'c']);
   mock.timers.tick(HEAD_START_MS - 1);
   assert.deepEqual([...sockets.keys()], ['a']);
   mock.timers.tick(1);
@@ -42,15 +42,15 @@ test('the second address has to wait a moment, but a distant first one may still
   assert.deepEqual([isOpen('a'), isOpen('b'), isOpen('c')], [true, false, false]);
 });
 
-test('after a failure the next address is called at once', (t) => {
-  const { sockets, outcomes, fail } = call(t, ['a', 'b']);
+test('the next address is dialled immediately after a connection failure', (t) => {
+  const { sockets, outcomes, fail } = dial(t, ['a', 'b']);
   fail('a', 'ENETUNREACH');
   sockets.get('b')?.emit('connect');
   assert.deepEqual(outcomes, ['connected b']);
 });
 
-test('if all fail, the failure that tells most is reported', (t) => {
-  const { outcomes, fail } = call(t, ['a', 'b', 'c']);
+test('reports the most informative error when all addresses fail', (t) => {
+  const { outcomes, fail } = dial(t, ['a', 'b', 'c']);
   fail('a', 'ENETUNREACH');
   fail('b', 'ECONNREFUSED');
   assert.deepEqual(outcomes, []);
@@ -58,12 +58,12 @@ test('if all fail, the failure that tells most is reported', (t) => {
   assert.deepEqual(outcomes, ['ECONNREFUSED b']);
 });
 
-test('an attempt that is given up ends as after its time, a cancelled one silently', (t) => {
-  const first = call(t, ['a', 'b']);
+test('giveUp() reports a timeout, while cancel() reports nothing', (t) => {
+  const first = dial(t, ['a', 'b']);
   first.attempt.giveUp();
   assert.deepEqual([first.outcomes, first.isOpen('a')], [['timeout a'], false]);
   mock.timers.reset();
-  const second = call(t, ['a']);
+  const second = dial(t, ['a']);
   second.attempt.cancel();
   mock.timers.tick(TIMEOUT_MS);
   assert.deepEqual([second.outcomes, second.isOpen('a')], [[], false]);

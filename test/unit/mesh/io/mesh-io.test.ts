@@ -1,4 +1,6 @@
-/** The mesh on real sockets, over 127.0.0.x: meets, refuses, survives garbage, stops. */
+/**
+ * Tests the mesh on real loopback sockets: connection setup, errors, invalid input and shutdown.
+ */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -26,7 +28,7 @@ import { patient } from '../../../support/wait.js';
 
 const DEADLINE_MS = patient(10_000);
 
-/** Waits turn by turn of the event loop, not by the clock. */
+/** Checks the condition on every event loop iteration until it is true or the deadline passes. */
 async function until(condition: () => boolean, what: string): Promise<void> {
   const endMs = systemClock.nowMs() + DEADLINE_MS;
   while (!condition()) {
@@ -35,7 +37,10 @@ async function until(condition: () => boolean, what: string): Promise<void> {
   }
 }
 
-/** Established as soon as both ends are confirmed: what it says goes over TCP. */
+/**
+ * A fake overlay that reports a connection as established after one control message, without using
+ * UDP.
+ */
 class EagerOverlay implements Overlay {
   readonly name = 'sleeve';
   onEvent: (event: OverlayEvent) => void = () => {};
@@ -44,7 +49,7 @@ class EagerOverlay implements Overlay {
     this.onEvent({ type: 'control', connId, subTag: 1, data: new Uint8Array(0) });
   }
   handleControl(connId: number): void {
-    // As from another thread: long after the call that caused it.
+    // Deliver the event asynchronously, as the data plane thread would.
     setImmediate(() => this.onEvent({ type: 'established', connId }));
   }
   stop(): void {}
@@ -90,7 +95,7 @@ async function router(t: TestContext, options: Partial<NewMeshOptions> & { port:
   return { host, mesh, runner, words, sender, targets, tcp, established, lastError };
 }
 
-const deaf: TcpHandlers = {
+const noopHandlers: TcpHandlers = {
   onAccepted: () => {},
   onDialed: () => {},
   onDialFailed: () => {},
@@ -99,18 +104,18 @@ const deaf: TcpHandlers = {
   onClosed: () => {},
 };
 
-/** A port that is free on all loopback addresses a moment ago. */
+/** Returns a TCP port that was free on 127.0.0.1 a moment ago. */
 async function freePort(): Promise<number> {
   const tcp = new Tcp({ addresses: [LOCAL], port: 0 }, { log: silentLogger });
-  await tcp.listen(deaf);
+  await tcp.listen(noopHandlers);
   const { port } = tcp;
   await tcp.shutDown();
   return port;
 }
 
-test('segments fit tunnels also where nobody says that they are too long', async (t) => {
+test('control connections limit their TCP MSS so that they survive PMTU black holes', async (t) => {
   const tcp = new Tcp({ addresses: [LOCAL], port: 0 }, { log: silentLogger });
-  await tcp.listen(deaf);
+  await tcp.listen(noopHandlers);
   t.after(() => tcp.shutDown());
   const socket = connect({ host: '127.0.0.1', port: tcp.port });
   t.after(() => socket.destroy());
@@ -119,7 +124,7 @@ test('segments fit tunnels also where nobody says that they are too long', async
   assert.ok(getIntOption(fd, IPPROTO_TCP, TCP_MAXSEG) <= MAX_SEGMENT_BYTES);
 });
 
-test('three routers find each other by discovery, exchange small and large gossip, and stop', async (t) => {
+test('three routers discover each other, deliver a large broadcast and notice when one stops', async (t) => {
   const port = await freePort();
   const password = utf8('wfvAwt7sj');
   const [a, b, c] = [
@@ -131,7 +136,7 @@ test('three routers find each other by discovery, exchange small and large gossi
   c.runner.connect([await resolveTarget(`${a.host}:${port}`)], false);
   assert.deepEqual(c.targets, [[`${a.host}:${port}`]]);
   await until(() => [a, b, c].every((r) => r.established() === 2), 'full mesh');
-  // Large enough to be cut and to block the socket.
+  // The message is large enough to span many reads and to fill the socket buffer.
   const large = 'x'.repeat(3_000_000);
   a.sender.broadcast(new Words([large]));
   await until(() => b.words.words.has(large) && c.words.words.has(large), 'a large message');
@@ -140,7 +145,7 @@ test('three routers find each other by discovery, exchange small and large gossi
   await until(() => b.mesh.topology.peers.size === 2, 'the others forget');
 });
 
-test('after a pause of the process, what has arrived is read before anything times out', async (t) => {
+test('after a process stall, pending socket data is read before timeouts fire', async (t) => {
   const events: string[] = [];
   let atMs = Number.POSITIVE_INFINITY;
   const mesh = {
@@ -174,13 +179,13 @@ test('after a pause of the process, what has arrived is read before anything tim
   atMs = systemClock.nowMs() + 20;
   runner.connect([], false);
   peer.write('heartbeat');
-  // As when the whole machine is suspended.
+  // Block the event loop, as if the host were suspended.
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
   await until(() => events.length === 3, 'both');
   assert.deepEqual(events, ['accepted', 'bytes', 'timeout']);
 });
 
-test('a fault of ours ends the connection it came over, and nothing else', async (t) => {
+test('an internal error closes only the connection whose message triggered it', async (t) => {
   const port = await freePort();
   const [first, second, third] = [
     await router(t, { port }),
@@ -205,7 +210,7 @@ test('a fault of ours ends the connection it came over, and nothing else', async
   await until(() => first.established() === 2, 'two connections again');
 });
 
-test('errors for a refused connection, a wrong password and a port in use have the familiar texts', async (t) => {
+test('a refused connection, a wrong password and a busy port produce the Weave Net 2 error messages', async (t) => {
   const port = await freePort();
   const a = await router(t, { port, password: utf8('one') });
   const b = await router(t, { port, password: utf8('two') });
@@ -218,12 +223,12 @@ test('errors for a refused connection, a wrong password and a port in use have t
   }
   const second = new Tcp({ addresses: [parseIp(a.host)], port }, { log: silentLogger });
   await assert.rejects(
-    second.listen(deaf),
+    second.listen(noopHandlers),
     /listen tcp .* address already in use \(is another Weave router running/,
   );
 });
 
-test('garbage ends the connection that it came from and nothing else', async (t) => {
+test('invalid input closes only the connection that sent it', async (t) => {
   const port = await freePort();
   const a = await router(t, { port });
   const sockets = await Promise.all(
@@ -243,7 +248,7 @@ test('garbage ends the connection that it came from and nothing else', async (t)
 });
 
 /** A listener that never accepts, so that its short queue fills up and SYNs go unanswered. */
-const DEAF_LISTENER = `
+const UNRESPONSIVE_LISTENER = `
   const server = require('node:net').createServer();
   server.listen({ host: '127.0.0.1', port: 0, backlog: 1 }, () => {
     require('node:fs').writeSync(1, String(server.address().port));
@@ -251,12 +256,12 @@ const DEAF_LISTENER = `
   });
 `;
 
-test('attempts to invalid or silent addresses end with the reason', async (t) => {
+test('dialling an invalid or unresponsive address reports the cause of the failure', async (t) => {
   const options = { addresses: [LOCAL], port: 0, connectTimeoutMs: 200 };
   const tcp = new Tcp(options, { log: silentLogger });
   const failures: string[] = [];
   await tcp.listen({
-    ...deaf,
+    ...noopHandlers,
     onDialFailed: (address, { text }) => failures.push(`${address} ${text}`),
   });
   t.after(() => tcp.shutDown());
@@ -264,7 +269,7 @@ test('attempts to invalid or silent addresses end with the reason', async (t) =>
   await until(() => failures.length === 1, 'a refusal');
   assert.match(failures[0] ?? '', /^nonsense .*invalid/);
 
-  const child = spawn(process.execPath, ['-e', DEAF_LISTENER], {
+  const child = spawn(process.execPath, ['-e', UNRESPONSIVE_LISTENER], {
     stdio: ['ignore', 'pipe', 'inherit'],
   });
   t.after(() => child.kill('SIGKILL'));
@@ -274,11 +279,11 @@ test('attempts to invalid or silent addresses end with the reason', async (t) =>
   assert.match(failures[1] ?? '', /dial tcp 127.0.0.1:0->127.0.0.1:\d+: connect: connection timed/);
 });
 
-test('a peer that does not read is disconnected, after a timeout or with too many pending bytes', async (t) => {
-  const lazy = createServer((socket) => socket.pause());
-  await new Promise<void>((resolve) => lazy.listen(0, '127.0.0.1', resolve));
-  t.after(() => lazy.close());
-  const { port } = lazy.address() as AddressInfo;
+test('a peer that stops reading is disconnected after a timeout or when the write queue is full', async (t) => {
+  const stalledServer = createServer((socket) => socket.pause());
+  await new Promise<void>((resolve) => stalledServer.listen(0, '127.0.0.1', resolve));
+  t.after(() => stalledServer.close());
+  const { port } = stalledServer.address() as AddressInfo;
   for (const [megabytes, code] of [
     [20, 'write-stalled'],
     [60, 'write-queue-full'],
@@ -288,7 +293,7 @@ test('a peer that does not read is disconnected, after a timeout or with too man
     const errors: string[] = [];
     let blocked = false;
     await tcp.listen({
-      ...deaf,
+      ...noopHandlers,
       onDialed: ({ connId }) => {
         blocked = !tcp.write(connId, new Uint8Array(megabytes * 1024 * 1024));
       },
@@ -302,7 +307,7 @@ test('a peer that does not read is disconnected, after a timeout or with too man
   }
 });
 
-test('a peer whose messages take long leaves timers and other peers their turns', async (t) => {
+test('slow message processing yields to the event loop between chunks', async (t) => {
   const server = createServer((socket) => socket.end(new Uint8Array(100_000).fill(7)));
   server.listen(0, '127.0.0.1');
   await once(server, 'listening');
@@ -325,10 +330,10 @@ test('a peer whose messages take long leaves timers and other peers their turns'
   assert.equal(bytes, 100_000);
 });
 
-test('a connection that this host would open from another address counts as rerouted once', async (t) => {
+test('a connection whose local address no longer matches the route is reported as rerouted once', async (t) => {
   const tcp = new Tcp({ addresses: [parseIp('127.0.0.9')], port: 0 }, { log: silentLogger });
   let accepted = 0;
-  await tcp.listen({ ...deaf, onAccepted: () => accepted++ });
+  await tcp.listen({ ...noopHandlers, onAccepted: () => accepted++ });
   t.after(() => tcp.shutDown());
   const socket = connect({ host: '127.0.0.9', port: tcp.port, localAddress: '127.0.0.8' });
   t.after(() => socket.destroy());
@@ -336,24 +341,24 @@ test('a connection that this host would open from another address counts as rero
   assert.deepEqual([tcp.rerouted().length, tcp.rerouted().length], [1, 0]);
 });
 
-test('a peer that always has something to receive is not taken for one that is gone', async (t) => {
-  const lazy = createServer((socket) => socket.pause());
-  await new Promise<void>((resolve) => lazy.listen(0, '127.0.0.1', resolve));
-  t.after(() => lazy.close());
-  const socket = connect((lazy.address() as AddressInfo).port, '127.0.0.1');
+test('a peer with a full receive window is not mistaken for a dead peer', async (t) => {
+  const stalledServer = createServer((socket) => socket.pause());
+  await new Promise<void>((resolve) => stalledServer.listen(0, '127.0.0.1', resolve));
+  t.after(() => stalledServer.close());
+  const socket = connect((stalledServer.address() as AddressInfo).port, '127.0.0.1');
   t.after(() => socket.destroy());
   await once(socket, 'connect');
   const options = { socket, remoteAddr: '', stallMs: DEADLINE_MS };
   const events = { onBytes: () => {}, onWritable: () => {}, onClosed: () => {} };
   const session = new TcpSession(options, events);
   session.write(new Uint8Array(20 * 1024 * 1024));
-  // From then on the queues of both ends are full.
+  // After this point, the socket buffers on both sides are full.
   await until(() => !session.failIfLost(false), 'something under way');
   assert.equal(session.failIfLost(true), true);
   assert.equal(socket.destroyed, false);
 });
 
-test('host and service names of targets are resolved', async () => {
+test('resolves IP addresses, hostnames and ports in peer targets, and rejects invalid ones', async () => {
   const [ipv4, ipv6] = ['192.0.2.7', '2001:db8::1'].map(parseIp) as [Ip, Ip];
   assert.deepEqual(await resolveTarget(ipv4), { text: ipv4, ips: [ipv4], port: null });
   assert.deepEqual(await resolveTarget(ipv6), { text: ipv6, ips: [ipv6], port: null });
@@ -368,9 +373,16 @@ test('host and service names of targets are resolved', async () => {
   await assert.rejects(resolveTarget('127.0.0.1:nosuchservice'), { code: 'target-port-unknown' });
 });
 
-test('the addresses of a name are called in turns of both families', () => {
-  const told = ['192.0.2.9', 'fe80::1%eth0', '2001:db8::2', '192.0.2.10', 'fe80::2', '2001:db8::2'];
+test('resolved addresses are dialled in a stable order that alternates between IPv6 and IPv4', () => {
+  const resolved = [
+    '192.0.2.9',
+    'fe80::1%eth0',
+    '2001:db8::2',
+    '192.0.2.10',
+    'fe80::2',
+    '2001:db8::2',
+  ];
   const ordered = ['2001:db8::2', '192.0.2.10', '192.0.2.9'];
-  assert.deepEqual(orderAddresses(told), ordered);
-  assert.deepEqual(orderAddresses(told.toReversed()), ordered);
+  assert.deepEqual(orderAddresses(resolved), ordered);
+  assert.deepEqual(orderAddresses(resolved.toReversed()), ordered);
 });

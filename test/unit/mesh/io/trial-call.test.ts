@@ -1,4 +1,7 @@
-/** A call that only finds out whether a session would begin, with a router at the other end. */
+/**
+ * Tests the handshake probe, which checks whether a router would accept a connection without
+ * starting a session.
+ */
 import assert from 'node:assert/strict';
 import { type AddressInfo, createServer } from 'node:net';
 import { type TestContext, test } from 'node:test';
@@ -13,9 +16,9 @@ import { systemRandom } from '../../../../sys/random.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { networkPassword } from '../../../support/members.js';
 
-const RIGHT = utf8('open sesame');
+const CORRECT_PASSWORD = utf8('open sesame');
 const OPTIONS: TrialOptions = {
-  password: networkPassword(RIGHT),
+  password: networkPassword(CORRECT_PASSWORD),
   ciphers: ['nacl'],
   addresses: [],
   minVersion: 1,
@@ -50,18 +53,18 @@ async function call(
   return { answer, rigs };
 }
 
-test('a router of ours tells whether it would accept us, and begins no session', async (t) => {
-  const { answer, rigs } = await call(t, { password: RIGHT, maxVersion: 3 }, {});
+test('a v3 peer accepts a handshake probe without starting a session', async (t) => {
+  const { answer, rigs } = await call(t, { password: CORRECT_PASSWORD, maxVersion: 3 }, {});
   assert.deepEqual(answer, { type: 'accepted' });
   assert.equal(rigs[0]?.reason?.code, 'trial');
   assert.equal(rigs[0]?.introduction, null);
 });
 
 for (const [name, password] of [
-  ['with a password', RIGHT],
-  ['without one', null],
+  ['with a password', CORRECT_PASSWORD],
+  ['without a password', null],
 ] as const) {
-  test(`an original that accepts us takes the call for one of its own, ${name}`, async (t) => {
+  test(`a legacy peer sees a handshake probe as a connection from itself (${name})`, async (t) => {
     const own = { password: password && networkPassword(password) };
     const { answer, rigs } = await call(t, { password, maxVersion: 2 }, own);
     assert.deepEqual(answer, { type: 'accepted' });
@@ -71,24 +74,24 @@ for (const [name, password] of [
   });
 }
 
-test('the reason of a refusal', async (t) => {
+test('a rejected handshake probe reports the password or cipher mismatch', async (t) => {
   for (const [password, own, maxVersion, reason] of [
-    [RIGHT, utf8('other'), 3, /do the passwords of both ends differ/],
-    [RIGHT, utf8('other'), 2, /do the passwords of both ends differ/],
-    [RIGHT, null, 2, /no password specified/],
-    [null, RIGHT, 2, /password specified, but peer/],
+    [CORRECT_PASSWORD, utf8('other'), 3, /do the passwords of both ends differ/],
+    [CORRECT_PASSWORD, utf8('other'), 2, /do the passwords of both ends differ/],
+    [CORRECT_PASSWORD, null, 2, /no password specified/],
+    [null, CORRECT_PASSWORD, 2, /password specified, but peer/],
   ] as const) {
     const called = { password, maxVersion };
     const { answer } = await call(t, called, { password: own && networkPassword(own) });
     assert.equal(answer.type, 'refused');
     assert.match(answer.type === 'refused' ? answer.reason : '', reason);
   }
-  const called = { password: RIGHT, maxVersion: 3 } as const;
+  const called = { password: CORRECT_PASSWORD, maxVersion: 3 } as const;
   const { answer } = await call(t, called, { ciphers: ['aes-256-gcm'] });
   assert.match(answer.type === 'refused' ? answer.reason : '', /no cipher in common/);
 });
 
-test('nobody there', async () => {
+test('a handshake probe to a closed port returns `silent`', async () => {
   const answer = await callOnTrial('127.0.0.1:1', OPTIONS, { random: systemRandom });
   assert.deepEqual(answer, { type: 'silent' });
 });

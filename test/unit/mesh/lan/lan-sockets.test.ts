@@ -1,4 +1,4 @@
-/** Announcements while the host lacks resources. */
+/** Tests LAN announcements when the host has run out of file descriptors. */
 import assert from 'node:assert/strict';
 import { syncBuiltinESMExports } from 'node:module';
 import os from 'node:os';
@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
 import { LanSockets } from '../../../../mesh/io/lan-sockets.js';
 
-test('addresses that cannot be read for a moment do not end the program', (t) => {
+test('a temporary failure to list local addresses is logged and does not crash LAN discovery', (t) => {
   const noted: string[] = [];
   const log = { ...silentLogger, debug: (text: string) => noted.push(text) };
   const sockets = new LanSockets({ onDatagram: () => {}, isExcluded: () => false, log });

@@ -36,7 +36,7 @@ function cards(count: number): Card[] {
   return Array.from({ length: count }, (_, i) => makeCard(nameOf(i + 100), key(i)));
 }
 
-test('a roster that its author has not signed is refused', () => {
+test('rejects a membership list with an invalid signature', () => {
   const key = new HostKey(SECRET);
   const members = new Map([['0'.repeat(32), nameOf(2)]]);
   const content = { number: 1, secret: SECRET, members, replaced: new Map(), removed: new Map() };
@@ -49,7 +49,7 @@ test('a roster that its author has not signed is refused', () => {
   }
 });
 
-test('ids, marks, votes, tags and rosters are as the reference says', () => {
+test('member IDs, admission tags, votes and membership lists match the protocol specification', () => {
   const key = new HostKey(SECRET);
   const sha256 = (...parts: Uint8Array[]): Buffer =>
     createHash('sha256').update(Buffer.concat(parts)).digest();
@@ -97,7 +97,7 @@ test('ids, marks, votes, tags and rosters are as the reference says', () => {
   assert.equal(roster.id, sha256(list).toString('hex', 0, 16));
 });
 
-test('lists without an end, or with an absurd length, are errors before they cost anything', () => {
+test('rejects truncated or oversized membership messages before allocating memory', () => {
   const head = new ByteWriter().u48be(1).bytes(SECRET);
   const endless = head.u16be(0).u32be(0xffff_ffff).finish();
   assert.throws(() => readRoster(endless), { code: 'roster-invalid' });
@@ -108,7 +108,7 @@ test('lists without an end, or with an absurd length, are errors before they cos
   assert.throws(() => decodeMessage(Uint8Array.of(9)), { code: 'members-message' });
 });
 
-test('nobody lets in a host without the secret, nor one whose mark is for another', () => {
+test('rejects a host whose admission tag uses the wrong secret or belongs to another host', () => {
   const members = membersOf(1);
   const [first, second] = cards(2) as [Card, Card];
   const right = markOf(password.secret as Uint8Array, first.id);
@@ -125,7 +125,7 @@ test('nobody lets in a host without the secret, nor one whose mark is for anothe
   );
 });
 
-test('a host never takes a list that leaves it out, whoever tells it', () => {
+test('a host never adopts a membership list that excludes it', () => {
   const [a, b, hostile] = [membersOf(1), membersOf(2), membersOf(3)];
   for (const one of [a, b, hostile]) {
     one.learn({ roster: null, hosts: [a.own, b.own, hostile.own] }, null);
@@ -139,7 +139,7 @@ test('a host never takes a list that leaves it out, whoever tells it', () => {
   assert.ok(!b.isMember(a.own.card.id));
 });
 
-test('a message of a hostile member takes the work for some votes, not for all', () => {
+test('rejects a membership message that contains too many signed votes', () => {
   const key = hostKeyOf(nameOf(3));
   const [card] = cards(1) as [Card];
   const vote = signVote(key, card.id, { version: 5, follows: [] });
@@ -148,7 +148,7 @@ test('a message of a hostile member takes the work for some votes, not for all',
   assert.throws(() => decodeMessage(many), { code: 'members-message' });
 });
 
-test('hosts that came by a token and were removed are not kept for ever', () => {
+test('state for hosts that joined by token and were later removed does not accumulate', () => {
   const members = membersOf(1);
   for (let i = 2; i < 10; i++) {
     members.letIn(nameOf(i), hostKeyOf(nameOf(i)).publicKey);
@@ -157,7 +157,7 @@ test('hosts that came by a token and were removed are not kept for ever', () => 
   assert.equal(members.state().ownGuests.length, 1);
 });
 
-test('the state outlives a restart, but not another password', () => {
+test('membership state survives a restart but is discarded when the password changes', () => {
   const members = membersOf(1);
   members.letIn(nameOf(2), hostKeyOf(nameOf(2)).publicKey);
   members.remove([]);
@@ -174,7 +174,7 @@ test('the state outlives a restart, but not another password', () => {
   assert.notEqual(anew.passwordId, members.passwordId);
 });
 
-test('a host that has gone back to the original has no key until it returns', () => {
+test('a host that downgrades to Weave Net 2 has no host key until it upgrades again', () => {
   const [a, b] = [membersOf(1), membersOf(2)];
   a.learn({ roster: null, hosts: [b.own] }, null);
   assert.deepEqual(a.keyOf(nameOf(2)), b.hostKey.publicKey);
@@ -187,7 +187,7 @@ test('a host that has gone back to the original has no key until it returns', ()
   assert.deepEqual(a.keyOf(nameOf(2)), b.hostKey.publicKey);
 });
 
-test('fifteen hundred members cost an idle network nothing, and a newcomer hears of them all', () => {
+test('a 1,500-member list reaches every host and causes no traffic while idle', () => {
   const world = new MembersWorld(new SeededRandom(1));
   const [a, b, c] = world.addMany(3);
   assert.ok(a !== undefined && b !== undefined && c !== undefined);
@@ -210,7 +210,7 @@ test('fifteen hundred members cost an idle network nothing, and a newcomer hears
   assert.ok(bytes < 20_000, `${bytes} bytes for one more member`);
 });
 
-test('a neighbour that sends what it was not asked for, or out of turn, loses its session', () => {
+test('an unsolicited membership message closes the session', () => {
   const members = membersOf(1);
   const sent: string[] = [];
   const exchange = new MembersExchange({
@@ -229,7 +229,7 @@ test('a neighbour that sends what it was not asked for, or out of turn, loses it
   assert.deepEqual(sent, ['ask']);
 });
 
-test('a host that was removed a moment ago hears no new password, though its session is open', () => {
+test('a removed host does not receive the new password over its still-open session', () => {
   const [a, gone] = [membersOf(1), membersOf(2)];
   a.learn({ roster: null, hosts: [gone.own] }, null);
   const sent: string[] = [];

@@ -24,12 +24,12 @@ function listWithout(name: number, by: number): Roster {
   };
 }
 
-test('keeps out both hosts when two members remove different hosts concurrently', () => {
+test('both removals take effect when two members remove different hosts concurrently', () => {
   const merged = joinRosters(listWithout(3, 1), listWithout(4, 2));
   assert.deepEqual([...merged.members.values()], [1, 2]);
 });
 
-test('ignores a removal made by a host that the first list has removed', () => {
+test('ignores a concurrent removal made by a host that was itself removed', () => {
   const merged = joinRosters(listWithout(3, 1), listWithout(4, 3));
   assert.deepEqual([...merged.members.values()], [1, 2, 4]);
 });

@@ -1,4 +1,7 @@
-/** When two hosts behind translating routers call each other, and what becomes of it. */
+/**
+ * Tests UDP hole punching between two hosts behind NAT, and the lifecycle of the resulting direct
+ * link.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseEndpoint, parseIp } from '../../../../core/ip.js';
@@ -22,11 +25,13 @@ const candidate = (text: string, isSeen = true): Candidate => {
   assert.ok(endpoint);
   return { ...endpoint, isSeen };
 };
-const OURS = [candidate('198.51.100.1:6783')];
-const THEIRS = [candidate('203.0.113.9:6783'), candidate('203.0.113.9:40001')];
+const LOCAL_CANDIDATES = [candidate('198.51.100.1:6783')];
+const REMOTE_CANDIDATES = [candidate('203.0.113.9:6783'), candidate('203.0.113.9:40001')];
 
-/** One of two hosts; the other end's overlay answers when the test says so. */
-class End {
+/**
+ * One of the two hosts. Its overlay is a stub that reports events only when the test injects them.
+ */
+class Host {
   readonly links: DirectLinks;
   readonly log: string[] = [];
   peering: OverlayPeering | null = null;
@@ -69,7 +74,7 @@ class End {
     return this.log.splice(0);
   }
 
-  /** What its data plane reports. */
+  /** Injects an event from the host's data plane. */
   overlay(event: { type: 'established' } | { type: 'held' }): void {
     const connId = this.peering?.connId ?? 0;
     const action =
@@ -88,13 +93,13 @@ class End {
   }
 }
 
-class Stage {
+class Fixture {
   readonly wire: (readonly [PeerName, Uint8Array])[] = [];
-  readonly a = new End(A, (from, payload) => this.wire.push([from, payload]));
-  readonly b = new End(B, (from, payload) => this.wire.push([from, payload]));
+  readonly a = new Host(A, (from, payload) => this.wire.push([from, payload]));
+  readonly b = new Host(B, (from, payload) => this.wire.push([from, payload]));
 
-  /** They agree on a key; `a` has asked. */
-  pair(epoch: number, nowMs: number, ours = OURS, theirs = THEIRS): void {
+  /** Simulates a completed key exchange initiated by host `a`. */
+  pair(epoch: number, nowMs: number, ours = LOCAL_CANDIDATES, theirs = REMOTE_CANDIDATES): void {
     const linkKey = new Uint8Array(32).fill(epoch);
     [this.a.candidates, this.b.candidates] = [ours, theirs];
     const common = { linkKey, epoch, cipher: 'aes-256-gcm' as const };
@@ -121,41 +126,41 @@ class Stage {
   }
 }
 
-test('both ends begin at the same moment, with one key', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
-  stage.pair(1, 0);
+test('both hosts start hole punching simultaneously with the same key', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
+  fixture.pair(1, 0);
   a.run(49);
   assert.deepEqual([a.take(), b.take()], [[], []]);
-  stage.deliver(50);
+  fixture.deliver(50);
   a.run(50);
   assert.deepEqual([a.take(), b.take()], [['confirm'], ['confirm']]);
   assert.deepEqual(a.peering?.sessionKey, b.peering?.sessionKey);
   assert.equal(a.peering?.connectionUid, b.peering?.connectionUid);
   assert.deepEqual([a.peering?.outbound, b.peering?.outbound], [true, false]);
-  assert.deepEqual(a.peering?.others, [THEIRS[1]]);
+  assert.deepEqual(a.peering?.others, [REMOTE_CANDIDATES[1]]);
   assert.equal(a.links.open.size, 0);
   a.overlay({ type: 'established' });
   assert.deepEqual([...a.links.open], [B]);
 });
 
-test('a lost "go" costs a second', () => {
-  const stage = new Stage();
-  stage.pair(1, 0);
-  stage.wire.splice(0);
-  stage.b.run(1_499);
-  assert.deepEqual(stage.b.take(), []);
-  stage.b.run(1_500);
-  assert.deepEqual(stage.b.take(), ['confirm']);
+test('the responder starts hole punching after 1.5 s if the start message is lost', () => {
+  const fixture = new Fixture();
+  fixture.pair(1, 0);
+  fixture.wire.splice(0);
+  fixture.b.run(1_499);
+  assert.deepEqual(fixture.b.take(), []);
+  fixture.b.run(1_500);
+  assert.deepEqual(fixture.b.take(), ['confirm']);
 });
 
-test('what overlays tell each other is genuine, new, and of this link', () => {
-  const stage = new Stage();
-  stage.open();
-  const { a, b } = stage;
+test('drops replayed, reflected and forged control messages on a direct link', () => {
+  const fixture = new Fixture();
+  fixture.open();
+  const { a, b } = fixture;
   const connId = a.peering?.connId ?? 0;
   a.links.handleOverlay({ type: 'send', connId, tag: 7, payload: Uint8Array.of(5, 6) }, 60);
-  const [sent] = stage.wire.splice(0);
+  const [sent] = fixture.wire.splice(0);
   assert.ok(sent);
   b.links.onGossipUnicast(sent[1], A, 60);
   b.links.onGossipUnicast(sent[1], A, 61);
@@ -169,26 +174,26 @@ test('what overlays tell each other is genuine, new, and of this link', () => {
   assert.throws(() => b.links.onGossipUnicast(Uint8Array.of(9, 9), A, 64), { name: 'DecodeError' });
 });
 
-test('an open link gets new keys, and nobody seals with one that the other end lacks', () => {
-  const stage = new Stage();
-  stage.open();
-  const { a, b } = stage;
+test('a direct link switches to a new key only after both hosts have installed it', () => {
+  const fixture = new Fixture();
+  fixture.open();
+  const { a, b } = fixture;
   for (const end of [a, b]) end.links.noteActive(end === a ? B : A, 2 * MINUTE);
   a.run(3 * MINUTE + 50);
   assert.deepEqual(a.take(), ['want']);
-  stage.pair(2, 3 * MINUTE + 60);
+  fixture.pair(2, 3 * MINUTE + 60);
   const keys = [a.take(), b.take()];
   assert.deepEqual(keys[0], keys[1]);
   assert.match(keys[0]?.[0] ?? '', /^key 2 /);
-  stage.deliver(3 * MINUTE + 70);
+  fixture.deliver(3 * MINUTE + 70);
   assert.deepEqual([a.take(), b.take()], [['use'], ['use']]);
   assert.equal(a.changes, 1, 'frames keep their way');
 });
 
-test('after a silence frames are relayed, and another attempt begins at once', () => {
-  const stage = new Stage();
-  stage.open();
-  const { a } = stage;
+test('when a direct link goes silent, traffic is relayed and hole punching restarts immediately', () => {
+  const fixture = new Fixture();
+  fixture.open();
+  const { a } = fixture;
   a.nowMs = MINUTE;
   a.overlay({ type: 'held' });
   assert.equal(a.links.open.size, 0);
@@ -196,42 +201,42 @@ test('after a silence frames are relayed, and another attempt begins at once', (
   assert.deepEqual(a.take(), ['stop', 'want']);
   a.run(MINUTE + SECOND);
   assert.deepEqual(a.take(), ['want'], 'until the other end answers');
-  stage.pair(2, MINUTE + SECOND + 50);
+  fixture.pair(2, MINUTE + SECOND + 50);
   a.run(MINUTE + SECOND + 100);
   assert.deepEqual(a.take(), ['confirm']);
 });
 
-test("a peer that names others beside itself can't have them called all the time", () => {
+test("rate-limits hole punching when a peer advertises a third party's address", () => {
   const attempts = (theirs: Candidate[]): number => {
-    const stage = new Stage();
-    const { a } = stage;
+    const fixture = new Fixture();
+    const { a } = fixture;
     for (let epoch = 1; epoch <= 20; epoch++) {
       const nowMs = epoch * 3 * SECOND;
       a.nowMs = nowMs;
-      stage.pair(epoch, nowMs, OURS, theirs);
+      fixture.pair(epoch, nowMs, LOCAL_CANDIDATES, theirs);
       a.run(nowMs + 50);
       a.overlay({ type: 'established' });
       a.overlay({ type: 'held' });
     }
     return a.take().filter((line) => line === 'confirm').length;
   };
-  assert.equal(attempts(THEIRS), 20, 'its router restarts again and again');
-  assert.ok(attempts([...THEIRS, candidate('192.0.2.1:53')]) <= 5);
+  assert.equal(attempts(REMOTE_CANDIDATES), 20, 'its router restarts again and again');
+  assert.ok(attempts([...REMOTE_CANDIDATES, candidate('192.0.2.1:53')]) <= 5);
 });
 
-test('attempts that fail become rare, until an address changes', () => {
-  const stage = new Stage();
-  const { a } = stage;
+test('failed hole punching attempts back off until an address changes', () => {
+  const fixture = new Fixture();
+  const { a } = fixture;
   let epoch = 0;
-  const attempts = (untilMs: number, from: readonly Candidate[] = OURS): number => {
+  const attempts = (untilMs: number, from: readonly Candidate[] = LOCAL_CANDIDATES): number => {
     let count = 0;
     for (let ms = a.nowMs; ms < untilMs; ms += 10 * SECOND) {
-      // Frames need a new key every three minutes.
+      // Active traffic triggers a key exchange every three minutes.
       a.links.noteActive(B, ms);
       a.run(ms);
       const log = a.take();
       count += log.filter((line) => line === 'confirm').length;
-      if (log.includes('want') || ms % (3 * MINUTE) === 0) stage.pair(++epoch, ms, [...from]);
+      if (log.includes('want') || ms % (3 * MINUTE) === 0) fixture.pair(++epoch, ms, [...from]);
     }
     return count;
   };
@@ -240,11 +245,11 @@ test('attempts that fail become rare, until an address changes', () => {
   assert.ok(attempts(65 * MINUTE, [candidate('198.51.100.1:7000')]) > 0);
 });
 
-test('where a host is seen elsewhere, the next attempt comes at once', () => {
-  const stage = new Stage();
-  const { a } = stage;
-  // Neighbours haven't told yet where they see the other host.
-  stage.pair(1, 0, OURS, [candidate('192.168.1.2:6783', false)]);
+test('a change in the observed public address triggers an immediate hole punching attempt', () => {
+  const fixture = new Fixture();
+  const { a } = fixture;
+  // The remote host has not yet learnt its public address from its neighbours.
+  fixture.pair(1, 0, LOCAL_CANDIDATES, [candidate('192.168.1.2:6783', false)]);
   a.run(10 * SECOND);
   a.links.handleSeen(10 * SECOND);
   a.run(10 * SECOND);
@@ -253,9 +258,15 @@ test('where a host is seen elsewhere, the next attempt comes at once', () => {
   a.links.handleSeen(11 * SECOND);
   a.run(11 * SECOND);
   assert.deepEqual(a.take(), ['want']);
-  // The answer to a question from before the change.
+  // Deliver the reply to a key request that was sent before the address changed.
   const key = { linkKey: new Uint8Array(32), epoch: 2, cipher: 'aes-256-gcm' } as const;
-  const late = { ...key, peer: B, roundTripMs: 100, ours: OURS, theirs: THEIRS };
+  const late = {
+    ...key,
+    peer: B,
+    roundTripMs: 100,
+    ours: LOCAL_CANDIDATES,
+    theirs: REMOTE_CANDIDATES,
+  };
   a.links.handlePaired(late, 11.1 * SECOND);
   a.run(11.1 * SECOND);
   assert.deepEqual(a.take(), ['want']);
@@ -267,10 +278,10 @@ test('where a host is seen elsewhere, the next attempt comes at once', () => {
   assert.ok(a.take().length <= 10, 'however often neighbours say something else');
 });
 
-test('a link without frames ends, and with it what keeps the port open', () => {
-  const stage = new Stage();
-  stage.open();
-  const { a } = stage;
+test('an idle direct link closes after five minutes and stops its keepalives', () => {
+  const fixture = new Fixture();
+  fixture.open();
+  const { a } = fixture;
   a.run(5 * MINUTE - 1);
   assert.equal(a.links.open.size, 1);
   a.run(5 * MINUTE);
@@ -278,18 +289,18 @@ test('a link without frames ends, and with it what keeps the port open', () => {
   assert.equal(a.links.nextTimeout(), null);
 });
 
-test('if one end gives up the link, the other sends no frames into it', () => {
-  const stage = new Stage();
-  stage.open();
-  const { a, b } = stage;
+test('when one host closes a direct link, the other stops using it', () => {
+  const fixture = new Fixture();
+  fixture.open();
+  const { a, b } = fixture;
   a.links.forget(B);
-  stage.deliver(MINUTE);
+  fixture.deliver(MINUTE);
   assert.deepEqual([b.links.open.size, b.changes], [0, 2]);
   b.run(2 * MINUTE);
   assert.deepEqual(b.take(), ['stop'], 'the end that gave up asks for another one, if it wants');
 });
 
-test('nobody is led to strangers, to many ports of one address, or through the overlay', () => {
+test('ignores loopback, multicast, link-local and overlay candidates, and limits ports per address', () => {
   const theirs = [
     ...['203.0.113.9:1', '203.0.113.9:2', '203.0.113.9:3', '10.32.0.5:6783', '127.0.0.1:22'],
     ...['224.0.0.1:5', '[fe80::1]:6783', '[ff02::1]:6783'],
@@ -298,12 +309,12 @@ test('nobody is led to strangers, to many ports of one address, or through the o
   const isOwn = (ip: string): boolean => ip.startsWith('10.32.');
   const addresses = (ours: readonly Candidate[]): string[] =>
     usable([...theirs, ...own], ours, isOwn).map(({ ip, port }) => `${ip} ${port}`);
-  assert.deepEqual(addresses(OURS), ['203.0.113.9 1', '203.0.113.9 2']);
-  // Behind the same public address a private one may be the other host.
+  assert.deepEqual(addresses(LOCAL_CANDIDATES), ['203.0.113.9 1', '203.0.113.9 2']);
+  // Private candidates are usable when both hosts are behind the same public address.
   assert.ok(addresses([candidate('203.0.113.9:7')]).includes('192.168.1.5 6783'));
 });
 
-test('a host offers what neighbours see, and its own addresses', () => {
+test('local candidates include both observed public addresses and interface addresses', () => {
   const port = 6783;
   const local = parseIp('192.168.1.5');
   const seen = (text: string) => ({ local, seen: parseEndpoint(text) });
@@ -312,7 +323,7 @@ test('a host offers what neighbours see, and its own addresses', () => {
   assert.equal(changesPorts(own), false);
   const other = ownCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6784')]);
   assert.equal(changesPorts(other), true);
-  // One port for each of many neighbours leaves room for what others may reach.
+  // The many ports of a symmetric NAT must not crowd out other candidates.
   const many = Array.from({ length: 20 }, (_, i) => seen(`203.0.113.9:${7000 + i}`));
   const ipv6 = { local: parseIp('2001:db8::5'), seen: parseEndpoint('[2001:db8::5]:6783') };
   assert.deepEqual(ownCandidates(port, [...many, ipv6]), [

@@ -1,4 +1,7 @@
-/** Two hosts agree on a key for frames that others relay: by message, with a clock of the test. */
+/**
+ * Tests the key exchange that two hosts use to encrypt relayed frames end to end. Messages are
+ * delivered manually under a fake clock.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { toHex } from '../../../../core/bytes.js';
@@ -30,7 +33,7 @@ class Host {
   readonly pairing: Pairing;
   candidates: readonly Candidate[] = [];
   readonly paired: Paired[] = [];
-  /** Null: this host doesn't know the other one's key. */
+  /** The other host's key, or null if it is unknown. */
   theirKey: HostKey | null;
 
   constructor(name: PeerName, wire: Message[], ciphers: readonly Cipher[] = []) {
@@ -57,7 +60,7 @@ class Host {
   }
 }
 
-class Stage {
+class Fixture {
   readonly wire: Message[] = [];
   readonly a: Host;
   readonly b: Host;
@@ -71,7 +74,7 @@ class Stage {
     (to === A ? this.a : this.b).pairing.onGossipUnicast(payload, from, nowMs);
   }
 
-  /** Delivers everything, also what is sent meanwhile. */
+  /** Delivers messages until none remain, including any replies. */
   settle(nowMs: number): void {
     for (let next = this.wire.shift(); next !== undefined; next = this.wire.shift()) {
       this.deliver(next, nowMs);
@@ -84,208 +87,208 @@ const last = (host: Host): string => {
   return `${toHex(key.key)} ${key.epoch}`;
 };
 
-test('one ask and one answer give both ends the same key', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
+test('one request and one response give both hosts the same pair key', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
   b.pairing.want(A, 0);
-  assert.equal(stage.wire.length, 1);
-  stage.settle(0);
+  assert.equal(fixture.wire.length, 1);
+  fixture.settle(0);
   assert.equal(last(a), last(b));
   assert.deepEqual([a.keys[0]?.isReady, b.keys[0]?.isReady], [false, true]);
   const first = last(a);
   a.pairing.want(B, 180_000);
-  stage.settle(180_000);
+  fixture.settle(180_000);
   assert.equal(last(a), last(b));
   assert.notEqual(last(a), first);
   const epochs = b.keys.map(({ epoch }) => epoch);
   assert.equal(epochs[1], ((epochs[0] as number) + 1) & 0xff);
 });
 
-test('frames are sealed with AEGIS-256 if both ends have it', () => {
+test('the key exchange selects AEGIS-256 only if both hosts support it', () => {
   const OTHERS = ['aes-256-gcm', 'nacl'] as const;
   for (const [ofA, ofB, agreed] of [
     [CIPHERS, CIPHERS, 'aegis-256'],
     [CIPHERS, OTHERS, 'aes-256-gcm'],
     [OTHERS, CIPHERS, 'aes-256-gcm'],
   ] as const) {
-    const stage = new Stage(ofA, ofB);
-    stage.a.pairing.want(B, 0);
-    stage.settle(0);
-    for (const { keys } of [stage.a, stage.b]) assert.equal(keys[0]?.cipher, agreed);
+    const fixture = new Fixture(ofA, ofB);
+    fixture.a.pairing.want(B, 0);
+    fixture.settle(0);
+    for (const { keys } of [fixture.a, fixture.b]) assert.equal(keys[0]?.cipher, agreed);
   }
 });
 
-test('if both ask at once, the lower name counts', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
+test('when both hosts request a key simultaneously, the request from the lower peer name wins', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
   a.pairing.want(B, 0);
   b.pairing.want(A, 0);
-  stage.settle(5);
+  fixture.settle(5);
   assert.deepEqual([a.keys.length, b.keys.length], [1, 1]);
   assert.equal(last(a), last(b));
   assert.equal(a.keys[0]?.isReady, true);
 });
 
-test('asks that cross on a slow way still lead to one key', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
+test('key requests that cross on a slow path still result in a single key', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
   a.pairing.want(B, 0);
   b.pairing.want(A, 0);
-  const [fromA, fromB] = stage.wire.splice(0) as [Message, Message];
-  stage.deliver(fromB, 2_000);
-  stage.deliver(fromA, 2_000);
-  stage.settle(4_000);
+  const [fromA, fromB] = fixture.wire.splice(0) as [Message, Message];
+  fixture.deliver(fromB, 2_000);
+  fixture.deliver(fromA, 2_000);
+  fixture.settle(4_000);
   assert.deepEqual([a.keys.length, b.keys.length], [1, 1]);
   assert.equal(last(a), last(b));
 });
 
-test('an ask that is repeated gets the same answer, and the slow answer still counts', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
+test('a retransmitted key request gets the same response, which is accepted even if it is late', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
   a.pairing.want(B, 0);
   a.pairing.want(B, 1_000);
-  const [first, second] = stage.wire.splice(0) as [Message, Message];
+  const [first, second] = fixture.wire.splice(0) as [Message, Message];
   assert.deepEqual(second, first);
-  stage.deliver(first, 4_000);
-  stage.deliver(second, 4_000);
+  fixture.deliver(first, 4_000);
+  fixture.deliver(second, 4_000);
   assert.equal(b.keys.length, 1);
-  assert.deepEqual(stage.wire[1], stage.wire[0]);
-  stage.settle(8_000);
+  assert.deepEqual(fixture.wire[1], fixture.wire[0]);
+  fixture.settle(8_000);
   assert.equal(a.keys.length, 1);
   assert.equal(last(a), last(b));
 });
 
-test('the longer no answer comes, the less often an ask is repeated, and a late one counts', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
+test('unanswered key requests are retransmitted with backoff, and a late response is accepted', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
   for (let ms = 0; ms < 30_000; ms += 1_000) a.pairing.want(B, ms);
-  assert.ok(stage.wire.length >= 6 && stage.wire.length <= 10, `${stage.wire.length} asks`);
-  stage.deliver(stage.wire[0] as Message, 29_000);
-  stage.deliver(stage.wire.at(-1) as Message, 29_500);
+  assert.ok(fixture.wire.length >= 6 && fixture.wire.length <= 10, `${fixture.wire.length} asks`);
+  fixture.deliver(fixture.wire[0] as Message, 29_000);
+  fixture.deliver(fixture.wire.at(-1) as Message, 29_500);
   assert.equal(last(a), last(b));
-  stage.wire.splice(0);
+  fixture.wire.splice(0);
   a.pairing.want(B, 180_000);
   a.pairing.want(B, 210_000);
-  const [first, second] = stage.wire as [Message, Message];
+  const [first, second] = fixture.wire as [Message, Message];
   assert.notDeepEqual(second, first);
 });
 
-test('the answering end asks no second time while its answer is on its way', () => {
-  const stage = new Stage();
-  stage.a.pairing.want(B, 0);
-  stage.deliver(stage.wire.shift() as Message, 10);
-  stage.b.pairing.want(A, 20);
-  assert.equal(stage.wire.length, 1);
-  stage.b.pairing.want(A, 1_010);
-  assert.equal(stage.wire.length, 2);
+test('the responder does not start its own key exchange while its response is in flight', () => {
+  const fixture = new Fixture();
+  fixture.a.pairing.want(B, 0);
+  fixture.deliver(fixture.wire.shift() as Message, 10);
+  fixture.b.pairing.want(A, 20);
+  assert.equal(fixture.wire.length, 1);
+  fixture.b.pairing.want(A, 1_010);
+  assert.equal(fixture.wire.length, 2);
 });
 
-test('nobody in between can change, redirect or make up a message', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
+test('rejects modified or reflected key exchange messages', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
   a.pairing.want(B, 0);
-  const ask = stage.wire.shift() as Message;
+  const request = fixture.wire.shift() as Message;
   const code = 'handshake-forged';
   for (const at of [1, 40, 1_220, 1_249]) {
-    const payload = ask.payload.slice();
+    const payload = request.payload.slice();
     payload[at] = (payload[at] as number) ^ 1;
-    assert.throws(() => stage.deliver({ ...ask, payload }, at * 1_000), { code });
+    assert.throws(() => fixture.deliver({ ...request, payload }, at * 1_000), { code });
   }
-  // Back to where it came from.
-  assert.throws(() => a.pairing.onGossipUnicast(ask.payload, B, 32_000), { code });
+  // Reflect the request back to its sender.
+  assert.throws(() => a.pairing.onGossipUnicast(request.payload, B, 32_000), { code });
   assert.equal(b.keys.length, 0);
-  stage.deliver(ask, 2_000_000);
-  const answer = stage.wire.shift() as Message;
+  fixture.deliver(request, 2_000_000);
+  const response = fixture.wire.shift() as Message;
   for (const at of [1, 20, 500, 1_150]) {
-    const payload = answer.payload.slice();
+    const payload = response.payload.slice();
     payload[at] = (payload[at] as number) ^ 1;
-    assert.throws(() => stage.deliver({ ...answer, payload }, at * 1_000_000), { code });
+    assert.throws(() => fixture.deliver({ ...response, payload }, at * 1_000_000), { code });
   }
   assert.equal(a.keys.length, 0);
-  stage.deliver(answer, 3_000_000_000);
+  fixture.deliver(response, 3_000_000_000);
   assert.equal(last(a), last(b));
 });
 
-test('without the key of the other end nothing is asked or answered', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
+test("a host neither sends nor answers key requests until it knows the peer's host key", () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
   b.theirKey = null;
   b.pairing.want(A, 0);
-  assert.equal(stage.wire.length, 0);
+  assert.equal(fixture.wire.length, 0);
   a.pairing.want(B, 0);
-  stage.settle(0);
+  fixture.settle(0);
   assert.equal(b.keys.length, 0);
   assert.equal(b.counts.get('pair-ask-of-unknown-host'), 1);
   b.theirKey = KEYS.get(A) as HostKey;
   a.pairing.want(B, 1_000);
-  stage.settle(1_000);
+  fixture.settle(1_000);
   assert.equal(last(a), last(b));
 });
 
-test('a member whose key is no key gets no ask, and ends nothing', () => {
-  const { a, wire } = new Stage();
-  // Any member can vouch for a host that doesn't exist.
+test('no key request is sent to a member with an invalid public key', () => {
+  const { a, wire } = new Fixture();
+  // Any member can admit a fake host with an arbitrary key.
   a.theirKey = { publicKey: new Uint8Array(HOST_KEY_BYTES) } as HostKey;
   a.pairing.want(B, 0);
   assert.equal(wire.length, 0);
   assert.equal(a.counts.get('pair-key-invalid'), 1);
 });
 
-test('a flood of forged asks costs 200 checks, and the true one among them is answered', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
+test('a flood of forged key requests costs at most 200 checks, and a genuine request within that budget is answered', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
   a.pairing.want(B, 0);
-  const ask = stage.wire.shift() as Message;
+  const request = fixture.wire.shift() as Message;
   let refused = 0;
   const forge = (count: number): void => {
     for (let i = 0; i < count; i++) {
-      const payload = ask.payload.slice();
+      const payload = request.payload.slice();
       payload[10] = (payload[10] ?? 0) ^ (1 + (i % 255));
       try {
-        stage.deliver({ ...ask, payload }, 1_000);
+        fixture.deliver({ ...request, payload }, 1_000);
       } catch {
         refused++;
       }
     }
   };
   forge(100);
-  stage.deliver(ask, 1_000);
-  assert.equal(stage.wire.length, 1, 'the answer');
+  fixture.deliver(request, 1_000);
+  assert.equal(fixture.wire.length, 1, 'the answer');
   forge(1_000);
   assert.equal(refused, 199);
   assert.equal(b.counts.get('pair-messages-too-often'), 901);
 });
 
-test('a host that asks for one key after the other gets four, then one a second', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
-  let asks = 0;
+test('key requests from one host are rate-limited to a burst of four', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
+  let responses = 0;
   for (let i = 0; i < 20; i++) {
-    // Ours is dropped without an answer, so the next one is new.
+    // Discard the pending exchange so that the next request is a new one.
     a.pairing.forget(B);
     a.pairing.want(B, 0);
-    stage.deliver(stage.wire.shift() as Message, 1_000);
-    asks += stage.wire.splice(0).length;
+    fixture.deliver(fixture.wire.shift() as Message, 1_000);
+    responses += fixture.wire.splice(0).length;
   }
-  assert.equal(asks, 4);
+  assert.equal(responses, 4);
   assert.equal(b.counts.get('pair-messages-too-often'), 16);
 });
 
-test('a relay says what size fits, but never less than 1,280', () => {
-  const stage = new Stage();
-  const { a, b } = stage;
+test('an MTU reported by a relay is clamped to a minimum of 1,280', () => {
+  const fixture = new Fixture();
+  const { a, b } = fixture;
   a.pairing.want(B, 0);
-  stage.settle(0);
-  // As a relay would.
+  fixture.settle(0);
+  // Send the MTU reports that a relay would send.
   b.pairing.reportMtu(A, B, 1_302);
   b.pairing.reportMtu(A, B, 68);
   b.pairing.reportMtu(A, 0x8200_0000_0099 as PeerName, 1_302);
-  stage.settle(0);
+  fixture.settle(0);
   assert.deepEqual(a.mtus, [1_302, 1_280]);
 });
 
-test('messages that are too short or unknown are errors', () => {
-  const { a } = new Stage();
+test('truncated or unknown key exchange messages throw a DecodeError', () => {
+  const { a } = new Fixture();
   for (const payload of [[], [0], [2, 5], [3], new Array(1_400).fill(0)]) {
     assert.throws(() => a.pairing.onGossipUnicast(Uint8Array.from(payload), B, 0), {
       name: 'DecodeError',

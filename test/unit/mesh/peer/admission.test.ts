@@ -1,4 +1,6 @@
-/** Admission: the checks that whole meshes (`sim/mesh-*`, `hostile-peer`) do not show. */
+/**
+ * Tests the admission checks that the full-mesh tests (`sim/mesh-*`, `hostile-peer`) do not cover.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
@@ -43,8 +45,8 @@ const view: AdmissionView = {
   ciphers: ['aes-256-gcm', 'nacl'],
 };
 
-function refusal(asked: Partial<AdmissionRequest>, state: Partial<AdmissionView> = {}) {
-  const decision = decideAdmission({ ...request, ...asked }, { ...view, ...state });
+function refusal(overrides: Partial<AdmissionRequest>, state: Partial<AdmissionView> = {}) {
+  const decision = decideAdmission({ ...request, ...overrides }, { ...view, ...state });
   assert.equal(decision.type, 'refuse');
   return decision.type === 'refuse' ? { ...decision.reason, closes: decision.closes } : null;
 }
@@ -58,14 +60,14 @@ test('a new peer with a common overlay is admitted', () => {
   assert.equal(decideAdmission({ ...request, overlays: null }, view).type, 'admit');
 });
 
-test('an original is refused over IPv6, where its data path cannot send', () => {
+test('rejects a legacy peer over IPv6, which its data path does not support', () => {
   const remoteAddr = '[2001:db8::2]:6783';
   assert.equal(decideAdmission({ ...request, remoteAddr }, view).type, 'admit');
   assert.equal(refusal({ remoteAddr, seniorityMs: null })?.code, ORIGINAL_OVER_IPV6);
   assert.equal(decideAdmission({ ...request, seniorityMs: null }, view).type, 'admit');
 });
 
-test('the best common cipher is used; without one the peer is refused, naming both lists', () => {
+test("selects the best common cipher, or rejects the peer with an error that lists both sides' ciphers", () => {
   const ciphers = (
     theirs: readonly string[] | null,
     ours: AdmissionView['ciphers'],
@@ -96,14 +98,14 @@ test('the best common cipher is used; without one the peer is refused, naming bo
   }
 });
 
-test('an address from gossip must lead to a known peer', () => {
+test('rejects an unknown peer at an address that was learnt from gossip', () => {
   const found = refusal({ mayBeUnknown: false });
   assert.equal(found?.text, 'Found unknown remote name: 00:00:00:00:00:02 at 10.0.0.2:6783');
   const known = decideAdmission({ ...request, mayBeUnknown: false }, { ...view, known: true });
   assert.equal(known.type, 'admit');
 });
 
-test('our own name with another UID names both hosts; an original needs another name by hand', () => {
+test('a peer name collision error identifies both hosts, and suggests --name for a legacy peer', () => {
   const found = refusal({ name: 1 as PeerName }, { known: true });
   assert.equal(found?.code, 'name-taken');
   assert.match(
@@ -114,14 +116,14 @@ test('our own name with another UID names both hosts; an original needs another 
   assert.match(`${original?.code} ${original?.text}`, /^name-collision .*another --name$/);
 });
 
-test('our own name with our own UID is a connection to ourselves', () => {
+test('a peer with the local name and UID is rejected as a self-connection', () => {
   for (const mayBeUnknown of [true, false]) {
     const found = refusal({ name: 1 as PeerName, uid: 10n, mayBeUnknown }, { known: true });
     assert.equal(found?.text, 'cannot connect to ourself');
   }
 });
 
-test('a peer without a common overlay is refused, also if it announces none', () => {
+test('rejects a peer that has no overlay in common or advertises none', () => {
   assert.match(refusal({ overlays: ['fastdp'] })?.text ?? '', /^no overlays in common with peer/);
   assert.equal(refusal({ overlays: [] })?.code, 'no-common-overlay');
   assert.equal(refusal({ overlays: null }, { overlays: ['fastdp'] })?.code, 'no-common-overlay');
@@ -129,16 +131,16 @@ test('a peer without a common overlay is refused, also if it announces none', ()
   assert.ok((long?.text.length ?? 0) < 300, 'what the peer says is cut');
 });
 
-test('a connection that the caller no longer has is replaced whatever its UID', () => {
+test('a connection that the dialling peer has lost is replaced regardless of its UID', () => {
   const existing = { connId: 7, connectionUid: 400n, isLost: true };
   const decision = decideAdmission(request, { ...view, existing });
   assert.equal(decision.type === 'admit' && decision.replaces?.code, 'lost-by-peer');
 });
 
-test('a caller is believed about connections that were there when it called', () => {
+test('a connection is considered lost if it predates the dial and the dialling peer does not list it', () => {
   const uids = [1n, 2n ** 63n + 5n];
-  const said = parseConnections(announceConnections(uids)[CONNECTIONS_FEATURE]);
-  const isLost = (connectionUid: bigint, establishedMs: number | null, connections = said) =>
+  const advertised = parseConnections(announceConnections(uids)[CONNECTIONS_FEATURE]);
+  const isLost = (connectionUid: bigint, establishedMs: number | null, connections = advertised) =>
     isLostByCaller({ connectionUid, establishedMs }, connections, 10_000);
   assert.deepEqual(
     [isLost(1n, 0), isLost(2n ** 63n + 5n, 0), isLost(2n, 0), isLost(2n, 10_000), isLost(2n, null)],
@@ -150,17 +152,17 @@ test('a caller is believed about connections that were there when it called', ()
   assert.deepEqual(announceConnections(new Array(257).fill(1n)), {});
 });
 
-test('the limit counts inbound and outbound connections, but not one that is replaced', () => {
+test('the connection limit does not apply to a replacement connection or to a peer with no other link', () => {
   const full = { connLimit: 3, connectionCount: 3 };
   assert.equal(refusal({}, full)?.code, 'connection-limit');
   const existing = { connId: 7, connectionUid: 501n, isLost: false };
   assert.equal(decideAdmission(request, { ...view, ...full, existing }).type, 'admit');
   assert.equal(decideAdmission(request, { ...view, ...full, connLimit: 0 }).type, 'admit');
-  // Otherwise it would stay outside of the mesh.
+  // Rejecting this peer would leave it disconnected from the mesh.
   assert.equal(decideAdmission(request, { ...view, ...full, needsLink: true }).type, 'admit');
 });
 
-test('trusted subnets are compared with the remote address', () => {
+test('a remote address is trusted only if it is inside a trusted subnet', () => {
   const subnets = ['10.0.0.0/8', '192.168.1.7/24', '2001:db8:1::/48'].map(parseCidr);
   const trusted = ['10.2.3.4:6783', '10.255.255.255', '192.168.1.200:1', '[::ffff:10.1.1.1]:6783'];
   trusted.push('[2001:db8:1:2::3]:6783', '2001:db8:1::9');

@@ -1,4 +1,7 @@
-/** The session machine: deadlines, heartbeats, limits, holding, and every way to end. */
+/**
+ * Tests the connection state machine: deadlines, heartbeats, size limits, admission and close
+ * reasons.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { concatBytes, equalBytes, fromHex, toHex, utf8 } from '../../../../core/bytes.js';
@@ -37,7 +40,7 @@ const THEIR_FEATURES = new Map([
   ['ConnID', '3'],
 ]);
 
-/** Two ends, the first of which waits for its owner's decision. */
+/** Returns two connected peers, the first of which is still waiting for an admission decision. */
 function holdingPair(): [ConnectionRig, ConnectionRig] {
   const [a, b] = pair({ autoAdmit: false });
   exchange(a, b);
@@ -58,7 +61,7 @@ const modes: { name: string; options: RigOptions }[] = [
 ];
 
 for (const { name, options } of modes) {
-  test(`two ends talk: ${name}`, () => {
+  test(`two peers complete the handshake and exchange messages (${name})`, () => {
     const [a, b] = pair({ ...options, extraFeatures: { Zebra: '1' } }, options);
     exchange(a, b);
     assert.deepEqual([a.connection.state, b.connection.state], ['running', 'running']);
@@ -80,7 +83,7 @@ for (const { name, options } of modes) {
   });
 }
 
-test('each connection has keys of its own, also between the same two ends', () => {
+test('every connection between the same two peers gets a different session key', () => {
   const random = systemRandom;
   for (const maxVersion of [1, 2, 3] as const) {
     const keys = new Set<string>();
@@ -95,7 +98,7 @@ test('each connection has keys of its own, also between the same two ends', () =
   }
 });
 
-test('both ends report different passwords', () => {
+test('both peers report `wrong-password` when their passwords differ', () => {
   const [a, b] = pair({ password }, { password: utf8('other') });
   exchange(a, b);
   for (const rig of [a, b]) {
@@ -105,7 +108,7 @@ test('both ends report different passwords', () => {
 });
 
 for (const version of [1, 2, 3] as const) {
-  test(`a password on one end only is named, by both ends, protocol ${version}`, () => {
+  test(`both peers report the mismatch when only one has a password (protocol ${version})`, () => {
     const [a, b] = pair({ password, maxVersion: version });
     exchange(a, b);
     assert.equal(a.reason?.code, 'password-only-ours');
@@ -113,7 +116,7 @@ for (const version of [1, 2, 3] as const) {
   });
 }
 
-test('weak and short public keys are refused', () => {
+test('rejects all-zero, wrong-length and non-hex public keys', () => {
   const weak = new ConnectionRig({ password }).start();
   weak.feed(concatBytes(utf8('weave'), Uint8Array.of(1, 2, 1), new Uint8Array(32)));
   assert.equal(weak.reason?.code, 'public-key-invalid');
@@ -127,12 +130,12 @@ test('weak and short public keys are refused', () => {
   }
 });
 
-test('an unknown encryption flag ends the session', () => {
+test('an unknown encryption flag closes the session', () => {
   const rig = new ConnectionRig().start().feed(fromHex('7765617665010202'));
   assert.equal(rig.reason?.code, 'encryption-flag');
 });
 
-test('protocol 1: a stream of nothing but type definitions ends the session', () => {
+test('excess or unexpected gob type definitions close a protocol 1 session', () => {
   const rig = new ConnectionRig({ maxVersion: 1 }).start().feed(utf8('weave\x01\x02'));
   for (let id = 65; id < 74; id++) {
     const definition = fromHex('0eff81040102ff8200010c010c0000');
@@ -152,7 +155,7 @@ test('a peer without the protocol header is refused', () => {
   assert.equal(rig.reason?.code, 'not-weave');
 });
 
-test('the header must arrive within 10 s, even if bytes keep arriving', () => {
+test('the protocol header must arrive within 10 s, even if bytes keep trickling in', () => {
   const rig = new ConnectionRig().start();
   rig.advanceTo(9_000).feed(utf8('wea')).advanceTo(9_999);
   assert.notEqual(rig.connection.state, 'closed');
@@ -171,7 +174,7 @@ test('the handshake must be complete within 60 s of the header', () => {
   assert.equal(rig.reason?.code, 'handshake-timeout');
 });
 
-test('heartbeats go out every 30 s and silence of 60 s ends the session', () => {
+test('heartbeats are sent every 30 s, and 60 s of silence closes the session', () => {
   const [a, b] = pair();
   exchange(a, b);
   a.advanceTo(29_999);
@@ -184,7 +187,7 @@ test('heartbeats go out every 30 s and silence of 60 s ends the session', () => 
   assert.equal(a.reason?.code, 'message-timeout');
 });
 
-test('a session with nothing but heartbeats stays open', () => {
+test('a session that carries only heartbeats stays open', () => {
   const [a, b] = pair();
   exchange(a, b);
   for (let nowMs = 10_000; nowMs <= 600_000; nowMs += 10_000) {
@@ -196,7 +199,7 @@ test('a session with nothing but heartbeats stays open', () => {
   assert.equal(a.connection.counters.heartbeatsIn, 20);
 });
 
-test('a large message on a slow link may take longer than 60 s, up to a limit', () => {
+test('a large message that trickles in extends the 60 s read timeout to at most ten minutes', () => {
   const [a, b] = pair();
   exchange(a, b);
   a.feed(fromHex('000fffff'));
@@ -210,7 +213,7 @@ test('a large message on a slow link may take longer than 60 s, up to a limit', 
   assert.equal(a.reason?.code, 'message-timeout');
 });
 
-test('after the process was suspended, one heartbeat is sent', () => {
+test('only one heartbeat is sent after the process resumes from a suspend', () => {
   const [a, b] = pair();
   exchange(a, b);
   a.feed(fromHex('000fffff'));
@@ -239,7 +242,7 @@ test('blank messages and unknown tags are counted, not delivered', () => {
   );
 });
 
-test('frames above 10 MiB end the session, in both directions', () => {
+test('sending or receiving a control message above 10 MiB closes the session', () => {
   const [a, b] = pair();
   exchange(a, b);
   assert.ok(a.connection.send(TAG.gossip, new Uint8Array(MAX_CONTROL_FRAME_BYTES - 1)));
@@ -253,12 +256,12 @@ test('frames above 10 MiB end the session, in both directions', () => {
   assert.equal(b.reason?.code, 'frame-too-large');
 });
 
-test('a feature map above the limit is refused', () => {
+test('rejects a feature map that exceeds the size limit', () => {
   const rig = new ConnectionRig().start().feed(fromHex('7765617665010200' + '00010001'));
   assert.equal(rig.reason?.code, 'frame-too-large');
 });
 
-test('an altered or replayed message ends the session', () => {
+test('a replayed encrypted message closes the session', () => {
   const [a, b] = pair({ password }, { password });
   exchange(a, b);
   a.connection.send(TAG.gossip, Uint8Array.of(1));
@@ -282,7 +285,7 @@ test('no message is processed before admission', () => {
   assert.deepEqual(a.messages, [{ type: 'message', tag: TAG.gossip, payload: Uint8Array.of(9) }]);
 });
 
-test('a session without a decision ends after the deadline, or with too many pending bytes', () => {
+test('a session awaiting admission closes after 60 s or when its input buffer overflows', () => {
   for (const flood of [false, true]) {
     const [a] = holdingPair();
     if (flood) {
@@ -309,7 +312,7 @@ test('a refused connection closes with the reason given', () => {
   assert.equal(a.connection.pollAction(), null);
 });
 
-test('closing keeps pending writes and drops pending messages', () => {
+test('closing a connection keeps pending writes and drops undelivered messages', () => {
   const [a, b] = pair();
   exchange(a, b);
   a.connection.handleBytes(fromHex('0000000204aa'), 0);
@@ -324,7 +327,7 @@ test('closing keeps pending writes and drops pending messages', () => {
   assert.equal(a.messages.length, 0);
 });
 
-test('messages before an invalid one are processed', () => {
+test('valid messages that precede an invalid one are still delivered', () => {
   const [a, b] = pair();
   exchange(a, b);
   a.feed(fromHex('0000000204aa' + 'ffffffff'));
@@ -332,7 +335,7 @@ test('messages before an invalid one are processed', () => {
   assert.equal(a.reason?.code, 'frame-too-large');
 });
 
-test('the text for a closed socket depends on the phase of the session', () => {
+test('the error message for a closed socket depends on the session phase', () => {
   const reset = Object.assign(new Error('read ECONNRESET'), { code: 'ECONNRESET' });
   const early = new ConnectionRig().start();
   early.connection.handleSocketClosed(reset, 0);

@@ -1,4 +1,4 @@
-/** The connection maker under a clock that jumps from one wake-up to the next. */
+/** Tests the dialer with a fake clock that jumps from one timer to the next. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -24,8 +24,8 @@ import { entry, link, linkMap, seededRandom } from '../../../support/topology.js
 
 const REFUSED = { code: 'econnrefused', text: 'connection refused' };
 const OTHER = 2 as PeerName;
-/** At once. */
-const EVERYBODY: Choice = {
+/** A link selection that makes the dialer connect to every peer immediately. */
+const ALL_PEERS: Choice = {
   ring: new Set(),
   peers: new Set(),
   busy: new Set(Array.from({ length: 10_000 }, (_, i) => i as PeerName)),
@@ -47,7 +47,7 @@ function setup(options: Partial<DialerOptions> = {}, seed = 1) {
     connections: [],
     peers: [],
     connectedPeers: new Set(),
-    chosen: EVERYBODY,
+    chosen: ALL_PEERS,
     standings: new Map(),
   };
   const self = 1 as PeerName;
@@ -81,7 +81,7 @@ const item = (text: string, ips: string, port: number | null = null) => ({
 const stateOf = (dialer: Dialer, address: string) =>
   dialer.targets().find((target) => target.address === address);
 
-test('direct peers are dialled at once, with our own port unless the user specified one', () => {
+test("direct peers are dialled immediately, on the local router's port unless a port is specified", () => {
   const { dialer } = setup({ ownPort: 7000 });
   dialer.connect(
     [item('a', '10.0.0.1'), item('b:9', '10.0.0.2', 9), item('c', 'fe80::1')],
@@ -97,7 +97,7 @@ test('direct peers are dialled at once, with our own port unless the user specif
   assert.equal(dialer.nextTimeout(), null);
 });
 
-test('the backoff grows by half from about 2 s to about 10 s, with jitter', () => {
+test('the dial backoff grows by 50% per attempt from about 2 s to about 10 s, with jitter', () => {
   const { dialer } = setup();
   dialer.connect([item('a', '10.0.0.1')], false, 0);
   let nowMs = 0;
@@ -117,7 +117,7 @@ test('the backoff grows by half from about 2 s to about 10 s, with jitter', () =
   assert.deepEqual(stateOf(dialer, '10.0.0.1:6783')?.lastError, REFUSED);
 });
 
-test('a host that answers and refuses is called less and less often, down to every 6 min', () => {
+test('the dial backoff grows to 6 minutes for a host that accepts TCP but rejects the session', () => {
   const { dialer } = setup();
   dialer.connect([item('a', '10.0.0.1')], false, 0);
   let nowMs = 0;
@@ -136,7 +136,7 @@ test('a host that answers and refuses is called less and less often, down to eve
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct'], 'the network has changed');
 });
 
-test('neighbours that nobody tells of any more are called until they have been gone for a day', () => {
+test('former neighbours that have left the topology are redialled for one day', () => {
   const { dialer, world } = setup();
   const [other, third] = [2 as PeerName, 3 as PeerName];
   const connections = linkMap([
@@ -176,7 +176,7 @@ test('neighbours that nobody tells of any more are called until they have been g
   assert.deepEqual(next.knownPeers(), [], 'a new list of peers replaces them');
 });
 
-test('after a session of more than a minute the next attempt follows at once, else after the backoff', () => {
+test('redials immediately after a session that lasted over a minute, and with backoff otherwise', () => {
   const { dialer, world } = setup();
   dialer.connect([item('a', '10.0.0.1')], false, 0);
   dials(dialer);
@@ -192,7 +192,7 @@ test('after a session of more than a minute the next attempt follows at once, el
   assert.ok(delayMs >= 1000 && delayMs < 3000);
 });
 
-test('an address that led back to us is called again after half a minute, later every 6 min', () => {
+test('an address that turned out to be the local host is redialled with a backoff starting at 30 s', () => {
   const { dialer } = setup();
   dialer.connect([item('a', '10.0.0.1'), item('b', '10.0.0.2')], false, 0);
   dials(dialer);
@@ -210,7 +210,7 @@ test('an address that led back to us is called again after half a minute, later 
   }
 });
 
-test('a second address of a peer is called only when the connection with it has ended', () => {
+test("a peer's second address is not redialled until the connection to its first address closes", () => {
   const { dialer, world } = setup();
   dialer.connect([item('a', '10.0.0.1'), item('b', '10.1.0.1')], false, 0);
   dials(dialer);
@@ -221,7 +221,7 @@ test('a second address of a peer is called only when the connection with it has 
   assert.equal(stateOf(dialer, '10.1.0.1:6783')?.state, 'suspended');
   dialer.handleTimeout(3600_000);
   assert.deepEqual(dials(dialer), []);
-  // The user may know that another host has the address now.
+  // An explicit connect request dials again, because the address may now belong to another host.
   dialer.connect([item('b', '10.1.0.1')], false, 3600_000);
   assert.deepEqual(dials(dialer), ['10.1.0.1:6783 direct']);
   dialer.handleEnded('10.1.0.1:6783', ENDED, OTHER, 3600_001);
@@ -232,7 +232,7 @@ test('a second address of a peer is called only when the connection with it has 
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct', '10.1.0.1:6783 direct']);
 });
 
-test('all addresses of a name are one target, known by the first', () => {
+test('all addresses of a hostname form one dial target, keyed by the first address', () => {
   const { dialer, world } = setup();
   const [both, ipv4] = ['[2001:db8::1]:6783,10.0.0.1:6783 direct', '10.0.0.1:6783'];
   dialer.connect([item('a', '2001:db8::1 10.0.0.1')], false, 0);
@@ -246,7 +246,7 @@ test('all addresses of a name are one target, known by the first', () => {
   );
   dialer.retryNow(2);
   assert.deepEqual(dials(dialer), [both]);
-  // The second address has answered.
+  // The connection succeeds on the second address.
   world.connections.push({ remoteAddr: ipv4, outbound: true });
   world.connectedPeers.add(OTHER);
   dialer.handleConnected(key, OTHER, 3);
@@ -260,7 +260,7 @@ test('all addresses of a name are one target, known by the first', () => {
   assert.deepEqual(dials(dialer), [both]);
 });
 
-test('of several addresses those without a router that we can use are left out', () => {
+test('skips addresses of a hostname that lead to the local host or to an incompatible peer', () => {
   const { dialer } = setup();
   const key = '[2001:db8::1]:6783';
   dialer.connect([item('a', '2001:db8::1 10.0.0.1 10.0.0.2')], false, 0);
@@ -278,7 +278,7 @@ test('of several addresses those without a router that we can use are left out',
   assert.equal(dials(dialer).length, 1, 'all of them again, if none is left');
 });
 
-test('a peer of which others tell in both families is called over IPv6 first', () => {
+test('a peer discovered with both IPv4 and IPv6 addresses is dialled over IPv6 first', () => {
   const { dialer, world } = setup();
   const links = [
     link(3, { remoteTcpAddr: '10.0.0.3:6783' }),
@@ -296,7 +296,7 @@ test('a peer of which others tell in both families is called over IPv6 first', (
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783']);
 });
 
-test('an address with a connection is not dialled', () => {
+test('an address that already has a connection is not dialled', () => {
   const { dialer, world } = setup();
   world.connections.push({ remoteAddr: '10.0.0.1:6783', outbound: true });
   dialer.connect([item('a', '10.0.0.1')], false, 0);
@@ -306,14 +306,14 @@ test('an address with a connection is not dialled', () => {
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
 });
 
-test('an inbound connection from the host is sufficient only if no port was specified', () => {
+test('an inbound connection from a host suppresses dialling it, unless a port was specified', () => {
   const { dialer, world } = setup();
   world.connections.push({ remoteAddr: '10.0.0.1:40123', outbound: false });
   dialer.connect([item('a', '10.0.0.1'), item('a:6784', '10.0.0.1', 6784)], false, 0);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6784 direct']);
 });
 
-test('a direct target that is not needed is suspended and may return; others are dropped', () => {
+test('an unneeded direct target is suspended, while an unneeded discovered target is dropped', () => {
   const { dialer, world } = setup();
   world.peers = [entry(2, { connections: linkMap([link(3)]) })];
   dialer.connect([item('a', '10.0.0.1')], false, 0);
@@ -333,7 +333,7 @@ test('a direct target that is not needed is suspended and may return; others are
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
 });
 
-test('replacing and forgetting direct peers ends retries but no sessions', () => {
+test('replacing or forgetting direct peers stops retries but keeps existing sessions', () => {
   const { dialer, world } = setup();
   dialer.connect([item('a', '10.0.0.1'), item('b', '10.0.0.2')], false, 0);
   dials(dialer);
@@ -354,7 +354,7 @@ test('replacing and forgetting direct peers ends retries but no sessions', () =>
   assert.equal(dialer.nextTimeout(), null);
 });
 
-test('discovery dials addresses that others report; for inbound ones it uses our own port', () => {
+test("discovery dials gossiped addresses, substituting the local router's port for inbound links", () => {
   const { dialer, world } = setup({ ownPort: 7000 });
   world.connectedPeers.add(2 as PeerName);
   const links = [
@@ -376,7 +376,7 @@ test('discovery dials addresses that others report; for inbound ones it uses our
   assert.deepEqual(dials(quiet.dialer), []);
 });
 
-test('gossip cannot make us dial more than the limit of addresses', () => {
+test('the number of dial targets learnt from gossip is limited', () => {
   const { dialer, world } = setup();
   const links = Array.from({ length: MAX_DISCOVERED_TARGETS + 100 }, (_, i) =>
     link(10 + i, { remoteTcpAddr: `10.1.${i >> 8}.${i & 255}:6783` }),
@@ -387,7 +387,7 @@ test('gossip cannot make us dial more than the limit of addresses', () => {
   assert.equal(dials(dialer).length, MAX_DISCOVERED_ATTEMPTS);
 });
 
-test('at the connection limit only direct peers are called that no other peer has a link to', () => {
+test('at the connection limit, a direct peer is dialled only if no other peer is connected to it', () => {
   const { dialer, world } = setup({ connLimit: 1 });
   world.connections.push({ remoteAddr: '10.0.0.9:6783', outbound: true });
   world.peers = [entry(2, { connections: linkMap([link(3), link(4)]) })];
@@ -399,7 +399,7 @@ test('at the connection limit only direct peers are called that no other peer ha
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783 direct', '10.0.0.4:6783']);
 });
 
-test('peers that refuse the last free connection are not called in turns without a pause', () => {
+test('backoff still applies when peers take turns rejecting the last free connection slot', () => {
   const { world, dialer } = setup({ connLimit: 1 });
   world.peers = [entry(2, { connections: linkMap([link(3), link(4)]) })];
   dialer.refresh(0);
@@ -408,7 +408,7 @@ test('peers that refuse the last free connection are not called in turns without
     dialer.handleTimeout(nowMs);
     for (const address of dials(dialer)) {
       calls++;
-      // We take the connection, the other end does not.
+      // The local side admits the connection, but the remote side rejects it.
       world.connections.push({ remoteAddr: address, outbound: true });
       dialer.handleConnected(address, OTHER, nowMs);
       world.connections.pop();
@@ -418,7 +418,7 @@ test('peers that refuse the last free connection are not called in turns without
   assert.ok(calls > 2 && calls <= 12, `${calls} calls within ten seconds`);
 });
 
-test('events for unknown addresses change nothing', () => {
+test('the dialer ignores events for unknown addresses', () => {
   const { dialer } = setup();
   dialer.handleAttemptFailed('10.0.0.1:1', REFUSED, 0);
   dialer.handleConnected('10.0.0.1:1', OTHER, 0);
@@ -427,9 +427,9 @@ test('events for unknown addresses change nothing', () => {
 });
 
 /**
- * A day of random outcomes. What must hold whatever happens: no address is dialled while an
- * attempt or session with it is under way, none before its time, and the
- * dialer never stops trying for good.
+ * Simulates 400 steps of random dial outcomes and checks three invariants. No address is dialled
+ * while it has an attempt or session in progress, no address is dialled before its backoff expires,
+ * and the dialer never stops retrying.
  */
 function simulate(seed: number): void {
   const random = seededRandom(seed);
@@ -479,14 +479,14 @@ function simulate(seed: number): void {
   assert.equal(dialled.size, 5);
 }
 
-test('invariants hold during a simulated day of random failures', () => {
+test('the dialer never dials twice, dials early or gives up under random failures', () => {
   fc.assert(
     fc.property(fc.integer({ min: 0, max: 2 ** 31 }), (seed) => simulate(seed)),
     { numRuns: 30 },
   );
 });
 
-test('the number of simultaneous attempts is limited for discovered addresses, not for direct peers', () => {
+test('concurrent dial attempts are limited for discovered addresses but not for direct peers', () => {
   const { dialer, world } = setup();
   const count = 3 * MAX_DISCOVERED_ATTEMPTS;
   const links = Array.from({ length: count }, (_, i) =>
@@ -509,9 +509,9 @@ test('the number of simultaneous attempts is limited for discovered addresses, n
   assert.equal(seen.size, count, 'each had its turn');
 });
 
-test('a large topology is not searched again for every connection that ends', () => {
+test('repeated refreshes do not rescan a large topology each time', () => {
   const { world } = setup();
-  let looks = 0;
+  let scans = 0;
   const peers = Array.from({ length: 50 }, (_, p) =>
     entry(p + 2, { connections: linkMap(Array.from({ length: 50 }, (_, i) => link(i + 2))) }),
   );
@@ -519,13 +519,13 @@ test('a large topology is not searched again for every connection that ends', ()
     ...world,
     self: 1 as PeerName,
     connectionCount: 0,
-    chosen: EVERYBODY,
+    chosen: ALL_PEERS,
     standingOf: () => 'missing' as const,
   });
   const countingPeers = new Map(peers.map((peer) => [peer.name, peer]));
   const { values } = Map.prototype;
   countingPeers.values = () => {
-    looks++;
+    scans++;
     return values.call(countingPeers);
   };
   const dialer = new Dialer(
@@ -533,9 +533,9 @@ test('a large topology is not searched again for every connection that ends', ()
     { random: seededRandom(1), view: () => ({ ...view(), peers: countingPeers }) },
   );
   for (let i = 0; i < 1000; i++) dialer.refresh(0);
-  assert.ok(looks <= 2, `${looks} walks over all peers`);
+  assert.ok(scans <= 2, `${scans} walks over all peers`);
   const dueMs = dialer.nextTimeout()?.atMs ?? assert.fail('the last change is not forgotten');
   assert.ok(dueMs > 0 && dueMs < 100, `${dueMs}`);
   dialer.handleTimeout(dueMs);
-  assert.ok(looks > 2);
+  assert.ok(scans > 2);
 });

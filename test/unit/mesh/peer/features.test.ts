@@ -1,4 +1,4 @@
-/** Feature maps that the original accepted and refused. */
+/** Tests the handshake feature map against vectors that Weave Net 2 accepted or rejected. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ProtocolError } from '../../../../core/errors.js';
@@ -31,7 +31,7 @@ interface Case {
 const { cases } = loadVectors<{ cases: Case[] }>('features.json');
 
 for (const item of cases) {
-  test(`features: ${item.name}`, () => {
+  test(`parses a feature map the same way as Weave Net 2: ${item.name}`, () => {
     const received = decodeFeatures(encodeFeatures(new Map(Object.entries(item.features))));
     const { result } = item;
     if (!result.ok) {
@@ -49,7 +49,7 @@ for (const item of cases) {
   });
 }
 
-test('nobody is called what means an unknown peer', () => {
+test('rejects the reserved all-zero peer name', () => {
   const [first] = cases;
   const features = new Map(Object.entries({ ...first?.features, Name: '00:00:00:00:00:00' }));
   assert.throws(() => parseFeatures(features), { code: 'feature-name' });
@@ -63,7 +63,7 @@ const identity = {
   shortId: 291,
 };
 
-test("our feature map has the original's keys and our own, in sorted order", () => {
+test('the feature map contains the Weave Net 2 keys and the v3 keys in sorted order', () => {
   const features = buildFeatures({
     identity,
     connectionId: 81985529216486895n,
@@ -91,7 +91,7 @@ test("our feature map has the original's keys and our own, in sorted order", () 
   ]);
 });
 
-test('there is no key for an absent short id, and none for ciphers if only NaCl is accepted', () => {
+test('the feature map omits ShortID when there is none, and Ciphers when only NaCl is accepted', () => {
   const features = buildFeatures({
     identity: { ...identity, shortId: null },
     connectionId: 1n,
@@ -107,7 +107,7 @@ test('there is no key for an absent short id, and none for ciphers if only NaCl 
   assert.equal(parseFeatures(features).trustsUs, true);
 });
 
-test('a newer router that speaks several versions of digests is compared with', () => {
+test("digests are enabled when the peer's list of digest versions includes the local version", () => {
   const required = { PeerNameFlavour: 'mac', Name: '::1', NickName: '', UID: '1', ConnID: '1' };
   const compares = (Digests: string): boolean =>
     parseFeatures(new Map(Object.entries({ ...required, Digests }))).digests;

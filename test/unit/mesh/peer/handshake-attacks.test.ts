@@ -1,7 +1,7 @@
 /**
- * What attackers get out of the handshake: callers and called routers without the password, and
- * somebody between two routers who changes what they say. Nothing that was made from the password
- * may leave a router before the other end has proved that it knows it.
+ * Tests the handshake against attackers without the password, acting as initiator, responder or man
+ * in the middle. A router must not send anything derived from the password until its peer has
+ * proved that it knows the password.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -32,14 +32,14 @@ const end = (outbound: boolean, options: RigOptions = {}): ConnectionRig =>
 const header = (min: number, max: number): Uint8Array =>
   concatBytes(utf8('weave'), Uint8Array.of(min, max));
 
-/** An attacker who speaks protocol 2 as the original does. */
+/** Key pair of an attacker that speaks protocol 2, like Weave Net 2. */
 const attacker = keyPairFromPrivate(new Uint8Array(32).fill(7));
 const oldStyleKey = concatBytes(Uint8Array.of(1), attacker.publicKey);
 
 for (const outbound of [false, true]) {
-  const name = outbound ? 'a called router' : 'a caller';
+  const name = outbound ? 'a responder' : 'an initiator';
 
-  test(`${name} without the password gets nothing encrypted, protocol 2`, () => {
+  test(`${name} without the password receives no encrypted data in protocol 2`, () => {
     const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
     assert.equal(rig.written.length, HEADER_BYTES + SHARE_BYTES, 'header, flag and public key');
     const sent = rig.written.length;
@@ -49,7 +49,7 @@ for (const outbound of [false, true]) {
     assert.equal(rig.reason?.code, 'password-proof-timeout');
   });
 
-  test(`the answer to a wrong proof fits no password, protocol 2, ${name}`, () => {
+  test(`the reply to a wrong password from ${name} cannot be decrypted with the real password in protocol 2`, () => {
     const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
     const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
     const guess = deriveSessionKey(attacker, theirPublic, utf8('guess'));
@@ -57,15 +57,15 @@ for (const outbound of [false, true]) {
     const before = rig.written.length;
     rig.feed(concatBytes(Uint8Array.of(0, 0, 0, sealed.length), sealed));
     assert.equal(rig.reason?.code, 'wrong-password');
-    const answer = rig.written.subarray(before + 4);
+    const reply = rig.written.subarray(before + 4);
     const right = deriveSessionKey(attacker, theirPublic, password);
     const nonce = new Uint8Array(24);
     nonce[0] = outbound ? 0xc0 : 0x40;
-    assert.equal(secretboxOpen(answer, nonce, right), null);
+    assert.equal(secretboxOpen(reply, nonce, right), null);
   });
 
-  test(`a message that opens but makes no sense gets the same answer, protocol 2, ${name}`, () => {
-    const answers = [utf8('guess'), password].map((word) => {
+  test(`an invalid message from ${name} gets the same reply with a right or wrong password in protocol 2`, () => {
+    const replies = [utf8('guess'), password].map((word) => {
       const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
       const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
       const key = deriveSessionKey(attacker, theirPublic, word);
@@ -74,29 +74,29 @@ for (const outbound of [false, true]) {
       assert.equal(rig.connection.state, 'closed');
       return toHex(rig.written);
     });
-    assert.equal(answers[0], answers[1]);
+    assert.equal(replies[0], replies[1]);
   });
 
-  test(`a large message cannot test many passwords at once, protocol 2, ${name}`, () => {
+  test(`${name} cannot test many passwords with one large message in protocol 2`, () => {
     const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
     rig.feed(Uint8Array.of(0, 0, 4, 1));
     assert.equal(rig.reason?.code, 'frame-too-large');
   });
 }
 
-test('protocol 1 is refused by a router with a password and protocol 3', () => {
+test('a v3 router with a password rejects protocol 1', () => {
   const rig = end(false).feed(header(1, 1));
   assert.equal(rig.reason?.code, 'version-mismatch');
 });
 
-test('a router that hears itself refuses', () => {
+test('rejects a handshake that is reflected back to its sender', () => {
   const rig = end(true);
   for (let i = 0; i < 4 && rig.reason === null; i++) rig.feed(concatBytes(...rig.writes.splice(0)));
   assert.equal(rig.reason?.code, 'public-key-invalid');
 });
 
-/** Carries what both ends say, each write changed by `alter`. */
-function between(
+/** Acts as a man in the middle, passing every write in both directions through `alter`. */
+function intercept(
   a: ConnectionRig,
   b: ConnectionRig,
   alter: (bytes: Uint8Array, index: number) => Uint8Array,
@@ -110,10 +110,10 @@ function between(
   }
 }
 
-test('somebody between two routers cannot make them use protocol 2', () => {
+test('a man in the middle cannot downgrade two v3 routers to protocol 2', () => {
   const [a, b] = [end(true), end(false)];
   let encrypted = 0;
-  between(a, b, (bytes, index) => {
+  intercept(a, b, (bytes, index) => {
     if (index === 0) return header(1, 2);
     if (index > 1) encrypted++;
     return bytes;

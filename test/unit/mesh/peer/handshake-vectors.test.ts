@@ -1,7 +1,7 @@
 /**
- * Introductions of the original with fixed keys: each end is replayed against what the other
- * wrote. The original sends features in random order, and ours are sorted, so a frame with
- * features is compared by what it says; everything else byte by byte.
+ * Replays Weave Net 2 handshakes recorded with fixed keys, taking each side in turn. Weave Net 2
+ * sends features in random order while v3 sorts them, so feature maps are compared after decoding.
+ * Everything else is compared byte for byte.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -39,7 +39,10 @@ interface SealedRun {
 
 const vectors = loadVectors<{ cases: Case[]; sealed_frames: SealedRun[] }>('handshakes.json');
 
-/** How we close where the original gave the text of the vector. Others race: see the README. */
+/**
+ * Expected close code for each Weave Net 2 error message. Other errors in the vectors depend on a
+ * race; see the vectors' README.
+ */
 const CODES: Record<string, string> = {
   'Unable to decrypt TCP msg': 'wrong-password',
   'password specified, but peer requested an unencrypted connection': 'password-only-ours',
@@ -67,7 +70,7 @@ function rigFor(end: End, outbound: boolean): ConnectionRig {
   });
 }
 
-/** The feature map in the first frame (or gob value) behind header, flag and key. */
+/** Decodes the feature map that follows the protocol header, encryption flag and public key. */
 function sentFeatures(
   stream: Uint8Array,
   end: End,
@@ -87,7 +90,7 @@ for (const item of vectors.cases) {
   for (const outbound of [true, false]) {
     const [self, other] = outbound ? [item.outbound, item.inbound] : [item.inbound, item.outbound];
     for (const chunkBytes of [1, 7, 100_000]) {
-      test(`${item.name}, ${outbound ? 'outbound' : 'inbound'}, ${chunkBytes} at a time`, () => {
+      test(`replays the Weave Net 2 handshake "${item.name}" as the ${outbound ? 'outbound' : 'inbound'} side in ${chunkBytes}-byte chunks`, () => {
         replay(self, other, outbound, chunkBytes);
       });
     }
@@ -117,13 +120,13 @@ function replay(self: End, other: End, outbound: boolean, chunkBytes: number): v
   checkWrites(rig, self, outbound);
 }
 
-/** The messages that heartbeats and blank frames are not part of. */
+/** Checks the delivered messages. Heartbeats are counted but not delivered. */
 function checkMessages(rig: ConnectionRig, self: End): void {
-  const heard = rig.messages.map(({ tag, payload }) =>
+  const delivered = rig.messages.map(({ tag, payload }) =>
     toHex(concatBytes(Uint8Array.of(tag), payload)),
   );
   assert.deepEqual(
-    heard,
+    delivered,
     self.messages_received.filter((message) => message !== '00'),
   );
   assert.equal(rig.connection.counters.messagesIn, self.messages_received.length);
@@ -136,7 +139,7 @@ function checkWrites(rig: ConnectionRig, self: End, outbound: boolean): void {
     new Map([...sentFeatures(rig.written, self, outbound)].sort()),
     new Map([...sentFeatures(theirs, self, outbound)].sort()),
   );
-  // Up to the features, and from there on the messages, bytes are equal.
+  // The bytes before and after the feature map must match exactly.
   const headBytes = self.version === 1 ? 7 : 7 + (self.password === '' ? 1 : 33);
   assert.deepEqual(rig.written.subarray(0, headBytes), theirs.subarray(0, headBytes));
   for (const message of self.messages_after_intro) {
@@ -154,13 +157,14 @@ function checkFailure(rig: ConnectionRig, self: End): void {
   assert.equal(rig.connection.state, 'closed');
   assert.ok(rig.reason !== null);
   const code = CODES[self.error];
-  // Ends that saw the other one close first still have its bytes here, and find the fault.
+  // If the recorded side only saw its peer disconnect, the replay may find the underlying error
+  // instead, so accept any code.
   if (code !== undefined) assert.equal(rig.reason.code, code);
   assert.ok(rig.reason.text.length > 0);
 }
 
 for (const run of vectors.sealed_frames) {
-  test(`sealed frames, sender outbound: ${run.sender_is_outbound}`, () => {
+  test(`encrypted control messages from the ${run.sender_is_outbound ? 'outbound' : 'inbound'} side match the Weave Net 2 vectors`, () => {
     const key = fromHex(run.session_key);
     const sealer = new MessageSeal(key, run.sender_is_outbound);
     const opener = new MessageSeal(key, run.sender_is_outbound);

@@ -1,10 +1,10 @@
-/** Reassembly: the same bytes however the stream is cut. */
+/** Tests the buffer that reassembles a TCP stream from arbitrarily sized chunks. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { InputBuffer } from '../../../../mesh/peer/input-buffer.js';
 
-test('bytes keep their order for any pattern of appending and taking', () => {
+test('the input buffer preserves byte order for any sequence of append and take calls', () => {
   const steps = fc.array(fc.tuple(fc.nat({ max: 9000 }), fc.nat({ max: 9000 })), { maxLength: 60 });
   fc.assert(
     fc.property(steps, (pattern) => {
@@ -27,7 +27,7 @@ test('taking more bytes than available throws a RangeError', () => {
   assert.throws(() => new InputBuffer().take(1), RangeError);
 });
 
-test('peek returns the available bytes', () => {
+test('peek() returns at most the available bytes without consuming them', () => {
   const buffer = new InputBuffer();
   buffer.append(Uint8Array.of(1, 2, 3));
   assert.deepEqual(buffer.peek(2), Uint8Array.of(1, 2));
@@ -38,7 +38,7 @@ test('peek returns the available bytes', () => {
   assert.deepEqual(buffer.take(1), Uint8Array.of(4));
 });
 
-test('ten megabytes in small pieces take linear time', () => {
+test('the input buffer reassembles 10 MB from 1,000-byte chunks', () => {
   const buffer = new InputBuffer();
   const piece = new Uint8Array(1000);
   for (let i = 0; i < 10_000; i++) buffer.append(piece);
@@ -46,7 +46,7 @@ test('ten megabytes in small pieces take linear time', () => {
   assert.equal(buffer.length, 0);
 });
 
-test('the memory of a large frame is released, and never much larger than the frame', () => {
+test('the input buffer does not over-allocate for a large message and shrinks afterwards', () => {
   const buffer = new InputBuffer();
   const piece = new Uint8Array(64 * 1024);
   let largest = 0;
@@ -60,7 +60,7 @@ test('the memory of a large frame is released, and never much larger than the fr
   assert.ok(buffer.peek(1).buffer.byteLength <= 4096);
 });
 
-test('that memory is also released if the buffer never runs empty', () => {
+test('the input buffer shrinks after a large message even if it is never fully drained', () => {
   const buffer = new InputBuffer();
   buffer.append(new Uint8Array(500_000));
   for (let i = 0; i < 1000; i++) {

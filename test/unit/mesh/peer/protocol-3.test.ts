@@ -1,4 +1,7 @@
-/** Sessions between our routers: who gets one, and what strangers, relays and thieves get. */
+/**
+ * Tests the protocol 3 handshake between v3 peers, including wrong passwords, tampering and
+ * replays.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { concatBytes, utf8 } from '../../../../core/bytes.js';
@@ -11,7 +14,7 @@ import { searchSize } from '../../../support/thoroughness.js';
 
 const made = (byte: number): Uint8Array =>
   utf8(formatNetworkPassword(new Uint8Array(16).fill(byte), new Uint8Array(32).fill(7)));
-/** One whose door nobody can guess, and one that somebody has thought of. */
+/** A generated password with a random PSK, and a guessable password chosen by a user. */
 const PASSWORDS = { made: made(5), own: utf8('open sesame') };
 
 const end = (outbound: boolean, password: Uint8Array, options: RigOptions = {}): ConnectionRig =>
@@ -24,9 +27,8 @@ const end = (outbound: boolean, password: Uint8Array, options: RigOptions = {}):
   }).start();
 
 /**
- * Passes what both ends write until they are silent.
- * @param alter changes the write with this index, from 0 for each end
- * @returns all that reached the other end, of each
+ * Delivers the writes of both peers until neither has more to send. `alter` may modify each write,
+ * and `index` counts the writes of each peer from 0. Returns the writes delivered from each peer.
  */
 function connect(
   ends: readonly [ConnectionRig, ConnectionRig],
@@ -54,7 +56,7 @@ const hasSession = ({ introduction, reason }: ConnectionRig): boolean =>
   introduction !== null && reason === null;
 
 for (const [kind, password] of Object.entries(PASSWORDS)) {
-  test(`with the same password, ${kind}, both ends have a session and know each other`, () => {
+  test(`peers that share a ${kind === 'made' ? 'generated' : 'user-chosen'} password establish an authenticated session`, () => {
     const ends = [end(true, password), end(false, password)] as const;
     connect(ends);
     const [a, b] = ends.map(({ introduction }) => introduction ?? assert.fail('no session'));
@@ -70,7 +72,7 @@ for (const [kind, password] of Object.entries(PASSWORDS)) {
   });
 }
 
-test('different passwords are reported by both ends, whatever kinds they are', () => {
+test('both peers report a password mismatch for any mix of generated and user-chosen passwords', () => {
   const passwords = [made(5), made(6), utf8('open sesame'), utf8('swordfish')];
   for (const a of passwords) {
     for (const b of passwords) {
@@ -81,19 +83,19 @@ test('different passwords are reported by both ends, whatever kinds they are', (
   }
 });
 
-test('a trial call learns that it would be accepted, and leads to no session', () => {
+test('a handshake probe confirms that the password is accepted without starting a session', () => {
   const ends = [end(true, PASSWORDS.made, { isTrial: true }), end(false, PASSWORDS.made)] as const;
   connect(ends);
   assert.deepEqual(codes(ends), [undefined, 'trial']);
   assert.notEqual(ends[0].introduction, null);
 });
 
-test('whichever bit is changed on the way, there is no session', () => {
+test('flipping any handshake bit in transit prevents a session', () => {
   const step = searchSize(61, 1);
   for (const password of Object.values(PASSWORDS)) {
     for (const sender of [0, 1]) {
       let total = Infinity;
-      // Behind the header, which has a test of its own.
+      // Skip the 7-byte protocol header, which the next test covers.
       for (let at = 7; at < total; at += step) {
         const ends = [end(true, password), end(false, password)] as const;
         let passed = 0;
@@ -106,7 +108,7 @@ test('whichever bit is changed on the way, there is no session', () => {
           changed[place] = (changed[place] as number) ^ (1 << (at & 7));
           return changed;
         });
-        // A length that has grown lets the other end wait for more.
+        // A corrupted length field can stall the handshake, so later bytes may never be sent.
         total = Math.min(total, Math.max(passed, at + 1));
         assert.ok(!ends.every(hasSession), `byte ${at} of end ${sender}`);
       }
@@ -114,7 +116,7 @@ test('whichever bit is changed on the way, there is no session', () => {
   }
 });
 
-test('who lowers the versions on the way gets no session', () => {
+test('tampering with the version range in the protocol header prevents a session', () => {
   for (const sender of [0, 1]) {
     const ends = [end(true, PASSWORDS.made), end(false, PASSWORDS.made)] as const;
     connect(ends, (bytes, from, index) =>
@@ -124,16 +126,16 @@ test('who lowers the versions on the way gets no session', () => {
   }
 });
 
-test('a recorded caller proves nothing a second time', () => {
+test('rejects a replay of a recorded initiator handshake', () => {
   for (const password of Object.values(PASSWORDS)) {
-    const [caller] = connect([end(true, password), end(false, password)]);
-    const called = end(false, password);
-    for (const bytes of caller) if (called.reason === null) called.feed(bytes);
-    assert.equal(called.reason?.code, 'wrong-password');
+    const [initiatorWrites] = connect([end(true, password), end(false, password)]);
+    const responder = end(false, password);
+    for (const bytes of initiatorWrites) if (responder.reason === null) responder.feed(bytes);
+    assert.equal(responder.reason?.code, 'wrong-password');
   }
 });
 
-test('greetings and keys of low order are refused', () => {
+test('rejects low-order points in the greeting or the ephemeral key', () => {
   const zeros = new Uint8Array(32);
   const [own, fresh] = [
     connectAltered(PASSWORDS.own, (_, index) => (index === 1 ? zeros : null)),
@@ -145,7 +147,7 @@ test('greetings and keys of low order are refused', () => {
   assert.equal(fresh, 'wrong-password');
 });
 
-/** @returns why the called router ended. */
+/** Runs a handshake with the initiator's writes altered, and returns the responder's close code. */
 function connectAltered(
   password: Uint8Array,
   alter: (bytes: Uint8Array, index: number) => Uint8Array | null,
@@ -155,7 +157,7 @@ function connectAltered(
   return ends[1].reason?.code;
 }
 
-test('a stranger causes no key to be made, and learns nothing but the refusal', () => {
+test('an initiator without the password triggers no key generation and receives only a rejection', () => {
   for (const password of Object.values(PASSWORDS)) {
     let draws = 0;
     const bytes = (count: number): Uint8Array => {
@@ -163,19 +165,19 @@ test('a stranger causes no key to be made, and learns nothing but the refusal', 
       return systemRandom.bytes(count);
     };
     const random: Random = { ...systemRandom, bytes };
-    const called = end(false, password, { random });
-    const [, said] = connect([end(true, made(6)), called]);
-    assert.equal(called.reason?.code, 'wrong-password');
+    const responder = end(false, password, { random });
+    const [, responderWrites] = connect([end(true, made(6)), responder]);
+    assert.equal(responder.reason?.code, 'wrong-password');
     assert.equal(draws, 1, 'the greeting');
     assert.deepEqual(
-      said.map(({ length }) => length),
+      responderWrites.map(({ length }) => length),
       [7, 32, 2],
     );
   }
 });
 
-test('a caller whose first message has another length is refused at once', () => {
-  const called = end(false, PASSWORDS.made);
-  called.feed(concatBytes(utf8('weave'), Uint8Array.of(2, 3), new Uint8Array(34).fill(1)));
-  assert.equal(called.reason?.code, 'wrong-password');
+test('immediately rejects an initiator whose first message has the wrong length', () => {
+  const responder = end(false, PASSWORDS.made);
+  responder.feed(concatBytes(utf8('weave'), Uint8Array.of(2, 3), new Uint8Array(34).fill(1)));
+  assert.equal(responder.reason?.code, 'wrong-password');
 });

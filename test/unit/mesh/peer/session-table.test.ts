@@ -1,4 +1,4 @@
-/** What sessions hold together of messages that are still arriving. */
+/** Tests the shared memory limit for partially received messages across all sessions. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Connection } from '../../../../mesh/peer/connection.js';
@@ -8,7 +8,7 @@ import {
   SessionTable,
 } from '../../../../mesh/peer/session-table.js';
 
-/** The table asks a connection for no more than this. */
+/** Creates a stub session whose connection has only the members that the session table uses. */
 function session(connId: number): Session & { readonly connection: { heldBytes: number } } {
   const connection = { heldBytes: 0, nextTimeout: () => null };
   return {
@@ -32,7 +32,7 @@ function session(connId: number): Session & { readonly connection: { heldBytes: 
   };
 }
 
-test('if incomplete messages take too much memory, the session with most of it is closed', () => {
+test('evicts the session with the most buffered input when the shared memory limit is exceeded', () => {
   const table = new SessionTable();
   const [a, b, c] = [session(1), session(2), session(3)];
   for (const one of [a, b, c]) table.add(one);

@@ -1,6 +1,6 @@
 /**
- * Recorded sessions of two original routers. A Connection takes the place of each end in turn,
- * hears what the other end sent, at the recorded times, and sends what that end sent.
+ * Replays recorded sessions between two Weave Net 2 routers. A Connection stands in for each side
+ * in turn and receives the other side's bytes at the recorded times.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -46,10 +46,11 @@ for (const file of ['transcript-plain.json', 'transcript-password.json']) {
   const transcript = loadVectors<Transcript>(file);
   for (const side of ['outbound', 'inbound'] as const) {
     for (const maxVersion of [2, 3] as const) {
-      test(`${file}: in the place of the ${side} end, protocol ${maxVersion} offered`, () =>
+      test(`a connection offering protocol ${maxVersion} can replace the ${side} Weave Net 2 router in ${file}`, () =>
         replay(transcript, side, maxVersion));
     }
-    test(`${file}: stream of the ${side} end, frame by frame`, () => reencode(transcript, side));
+    test(`re-encodes the ${side} TCP stream of ${file} byte for byte`, () =>
+      reencode(transcript, side));
   }
 }
 
@@ -66,17 +67,17 @@ function replay(transcript: Transcript, side: Side, maxVersion: 2 | 3): void {
   const key = rig.introduction!.sessionKey;
   assert.equal(key === null ? undefined : toHex(key), transcript.session_key);
 
-  const heard = rig.messages.map(({ tag, payload }) =>
+  const delivered = rig.messages.map(({ tag, payload }) =>
     toHex(concatBytes(Uint8Array.of(tag), payload)),
   );
   const expected = theirs.slice(1).map((message) => message.plaintext_hex);
   assert.deepEqual(
-    heard,
+    delivered,
     expected.filter((hex) => hex !== HEARTBEAT_HEX),
   );
   const heartbeats = expected.filter((hex) => hex === HEARTBEAT_HEX).length;
   assert.equal(rig.connection.counters.heartbeatsIn, heartbeats);
-  // The 41 s of the recording have room for one heartbeat of ours.
+  // The recording lasts 41 s, so the local side sends exactly one heartbeat.
   assert.equal(rig.connection.counters.messagesOut, 1);
 
   rig.connection.handleSocketClosed(
@@ -107,7 +108,10 @@ function rigFor(transcript: Transcript, side: Side, maxVersion: 2 | 3): Connecti
   });
 }
 
-/** Opens, decodes, encodes and seals each message again: the stream's bytes must come back. */
+/**
+ * Decrypts, decodes, re-encodes and re-encrypts each message, and checks that the result equals the
+ * recorded stream.
+ */
 function reencode(transcript: Transcript, side: Side): void {
   const stream = fromHex(
     transcript.tcp.flatMap((event) => (event.sender === side ? [event.hex ?? ''] : [])).join(''),

@@ -1,4 +1,7 @@
-/** Links that change are told as changes, and whoever cannot use them says so. */
+/**
+ * Tests incremental topology updates, and the fallback to a complete entry when a delta cannot be
+ * applied.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DecodeError } from '../../../../core/errors.js';
@@ -31,7 +34,7 @@ function changeLink(table: PeerTable, random: SeededRandom): void {
   }
 }
 
-test('both kinds of news survive the round trip, and damaged bytes are refused', () => {
+test('complete entries and deltas survive a round trip, and corrupt input throws only DecodeError', () => {
   const links = [
     link(7, { remoteTcpAddr: '192.0.2.1:6783' }),
     link(8, { remoteTcpAddr: '[fd00::1]:6783', established: false }),
@@ -39,7 +42,7 @@ test('both kinds of news survive the round trip, and damaged bytes are refused',
   ];
   const complete = entry(3, { nickname: 'drei €', shortId: null, connections: linkMap(links) });
   const { name } = complete;
-  const news: EntryNews[] = [
+  const updates: EntryNews[] = [
     { kind: 'complete', entry: complete },
     {
       kind: 'changes',
@@ -52,8 +55,8 @@ test('both kinds of news survive the round trip, and damaged bytes are refused',
       sum: 2 ** 32 - 1,
     },
   ];
-  const payload = encodeChanges(news);
-  assert.deepEqual(decodeChanges(payload), news);
+  const payload = encodeChanges(updates);
+  assert.deepEqual(decodeChanges(payload), updates);
   const random = seededRandom(3);
   for (let i = 0; i < 3000; i++) {
     const bytes = payload.slice(0, 1 + Math.floor(random.float() * payload.length));
@@ -66,9 +69,9 @@ test('both kinds of news survive the round trip, and damaged bytes are refused',
   }
 });
 
-test('what is skipped as known still tells the names and hosts for the rest', () => {
+test('skipping known entries does not break the decoding of later entries that refer to them', () => {
   forSeeds(9400, 200, (random) => {
-    const news = Array.from({ length: 8 }, (_, index): EntryNews => {
+    const updates = Array.from({ length: 8 }, (_, index): EntryNews => {
       const links = Array.from({ length: random.below(6) }, () => {
         const remotePeer = 1 + random.below(9);
         const host = random.chance(0.8) ? `10.0.0.${remotePeer}` : `[fd00::${random.below(9)}]`;
@@ -83,14 +86,14 @@ test('what is skipped as known still tells the names and hosts for the rest', ()
       return { kind: 'changes', name, ...change, links: [...connections.values()], gone };
     });
     const nameOf = (one: EntryNews) => (one.kind === 'complete' ? one.entry.name : one.name);
-    const known = new Set(news.map(nameOf).filter(() => random.chance(0.5)));
-    const rest = decodeChanges(encodeChanges(news), ({ name }) => known.has(name));
-    const expected = news.filter((one) => !known.has(nameOf(one)));
+    const known = new Set(updates.map(nameOf).filter(() => random.chance(0.5)));
+    const rest = decodeChanges(encodeChanges(updates), ({ name }) => known.has(name));
+    const expected = updates.filter((one) => !known.has(nameOf(one)));
     assert.deepEqual(rest, expected);
   });
 });
 
-test('whoever applies changes has what the owner has, or asks for the complete entry', () => {
+test('a peer either applies a topology delta correctly or requests the complete entry', () => {
   let [applied, asked, bytes, whole] = [0, 0, 0, 0];
   forSeeds(9300, 40, (random) => {
     const [owner, reader] = [tableOf(OWNER), tableOf(READER)];
@@ -119,7 +122,7 @@ test('whoever applies changes has what the owner has, or asks for the complete e
   assert.ok(bytes < whole / 5, `${bytes} bytes instead of ${whole}`);
 });
 
-test('changes of an earlier life are not applied to the present one', () => {
+test("a topology delta from a peer's previous run is not applied to its current entry", () => {
   const [before, after, reader] = [tableOf(OWNER, 5n), tableOf(OWNER, 6n), tableOf(READER)];
   for (const table of [before, after]) {
     for (let remote = 2; remote < 12; remote++) {

@@ -1,4 +1,4 @@
-/** With whom routers of a large network keep connections. */
+/** Tests how routers in a large network select the peers that they stay connected to. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
@@ -13,7 +13,10 @@ import { entry, seededRandom } from '../../../support/topology.js';
 
 const HOSTS = 1000;
 
-/** Names as real hosts have them: some random, some that count up. */
+/**
+ * Returns the ring neighbours of every host, for a realistic mix of random and sequential peer
+ * names.
+ */
 function ringsOf(seed: number): Map<PeerName, Set<PeerName>> {
   const random = seededRandom(seed);
   const names = Array.from({ length: HOSTS }, (_, i) =>
@@ -23,7 +26,7 @@ function ringsOf(seed: number): Map<PeerName, Set<PeerName>> {
   return new Map(names.map((name) => [name, rings.neighboursOf(name)]));
 }
 
-test('both ends choose each other, and eight neighbours are the most', () => {
+test('ring neighbour selection is symmetric and picks at most eight peers', () => {
   const rings = ringsOf(1);
   for (const [name, neighbours] of rings) {
     assert.ok(neighbours.size >= 4 && neighbours.size <= 8, `${neighbours.size} neighbours`);
@@ -34,14 +37,14 @@ test('both ends choose each other, and eight neighbours are the most', () => {
   assert.deepEqual([...ringNeighbours(1 as PeerName, [1, 2] as PeerName[])], [2]);
 });
 
-test('when a fifth of a thousand hosts dies at once, the others are still connected', () => {
+test('a 1,000-host mesh stays connected when 20% of the hosts fail simultaneously', () => {
   for (let seed = 1; seed <= 5; seed++) {
     const rings = ringsOf(seed);
     const random = seededRandom(100 + seed);
     const living = new Set([...rings.keys()].filter(() => random.float() >= 0.2));
     const [first] = living as Set<PeerName>;
     const reached = new Set([first as PeerName]);
-    // Names that are added meanwhile are visited as well.
+    // Breadth-first search: iterating over a Set also visits the names added during the loop.
     for (const name of reached) {
       for (const next of rings.get(name) ?? []) if (living.has(next)) reached.add(next);
     }
@@ -49,7 +52,7 @@ test('when a fifth of a thousand hosts dies at once, the others are still connec
   }
 });
 
-test('a full hub of four thousand hosts finds quickly whom it can let go', () => {
+test('a hub in a 4,000-host mesh quickly finds the connections that it can close', () => {
   const names = Array.from({ length: 4 * HOSTS }, (_, i) => (0x0242_0000_0000 + i) as PeerName);
   const [hub, second, third] = names as [PeerName, PeerName, PeerName];
   const hubs = [hub, second, third];
@@ -67,7 +70,7 @@ test('a full hub of four thousand hosts finds quickly whom it can let go', () =>
   );
   const before = process.cpuUsage();
   const ended = [0, UNCHOSEN_MS].map((nowMs) => links.review(peers, () => 50, nowMs));
-  // All others have three hubs, which are neighbours of hardly anybody.
+  // The other hosts depend on their three hub links, so only the links between hubs are closed.
   assert.deepEqual(ended, [[second], [second, third]]);
   assert.ok(process.cpuUsage(before).user < 600_000);
 });

@@ -1,21 +1,23 @@
-/** Links that are read again after a change are the same as those that are read from scratch. */
+/** Tests that updating the link graph incrementally gives the same result as rebuilding it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { LinkReader, type RoutedPeer } from '../../../../mesh/topology/link-graph.js';
 import { forSeeds } from '../../../sim/world/seeded-random.js';
 
-test('few changes in a large network give the same lists as a new reader', () => {
+test('an incrementally updated link graph equals one built from scratch', () => {
   forSeeds(9400, 5, (random) => {
     const names = Array.from({ length: 200 }, (_, i) => (7 * i + 1) as PeerName);
     const peers = new Map<PeerName, RoutedPeer>(
       names.map((name) => [name, { connections: new Map() }]),
     );
-    /** One end reports a link to another peer, in one state or the other, or no longer. */
+    /**
+     * Randomly adds, updates or removes one link of a random peer, and returns that peer's name.
+     */
     const change = (): PeerName => {
       const name = random.pick(names);
       const connections = new Map(peers.get(name)?.connections);
-      // Some links lead to the peer itself, or to somebody who is not there.
+      // Some links point to the peer itself or to a peer that does not exist.
       const remotePeer = random.chance(0.05) ? (3 as PeerName) : random.pick(names);
       if (connections.size > 4 || random.chance(0.3)) {
         connections.delete(random.pick([...connections.keys(), remotePeer]));

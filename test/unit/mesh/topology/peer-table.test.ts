@@ -1,4 +1,7 @@
-/** The table of peers: golden merges, versions, placeholders, garbage collection, limits. */
+/**
+ * Tests the topology's peer table: merging (against Weave Net 2 vectors), versions, placeholders,
+ * garbage collection and limits.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -55,7 +58,7 @@ function newTopology(self: Partial<PeerEntry> = {}): PeerTable {
   return new PeerTable({ self: { name, nickname, uid, shortId } }, { random: seededRandom(1) });
 }
 
-/** A table in the given state, reached by the means of the class itself. */
+/** Builds a peer table with the given entries, using only its public methods. */
 function topologyOf(self: PeerName, peers: readonly PeerEntry[]): PeerTable {
   const own = peers.find((peer) => peer.name === self)!;
   const topology = newTopology(own);
@@ -75,10 +78,10 @@ function topologyOf(self: PeerName, peers: readonly PeerEntry[]): PeerTable {
 const texts = (names: Iterable<PeerName>) => [...names].sort((a, b) => a - b).map(formatPeerName);
 
 for (const item of vectors.cases) {
-  test(`merges as the original does: ${item.name}`, () => {
+  test(`merges topology updates the same way as Weave Net 2: ${item.name}`, () => {
     const self = parsePeerName(item.self);
     const topology = topologyOf(self, item.peers_before.map(fromVector));
-    // The original takes an update that ends early for complete; this is stricter (C4).
+    // Weave Net 2 accepts this truncated update, but v3 rejects it (C4).
     const strict = item.name === 'truncated_between_summary_and_connections';
     const randomShortId = item.name === 'collision_lower_name';
     let invalidations = 0;
@@ -95,7 +98,7 @@ for (const item of vectors.cases) {
       assert.deepEqual(texts(result.improved), step.improved_names);
       if (result.mappingChanged) invalidations += 1;
       const after = step.peers_after.map(fromVector).map((peer) => {
-        // The original leaves others with what somebody has made up of it.
+        // Unlike Weave Net 2, v3 raises its own version to override a forged entry about itself.
         if (item.name === 'own_same_uid_higher_version' && peer.name === self) {
           assert.ok(topology.self.version > peer.version);
           return { ...peer, version: topology.self.version };
@@ -114,7 +117,7 @@ for (const item of vectors.cases) {
   });
 }
 
-test('owners of short ids follow the golden run', () => {
+test('short ID ownership matches the Weave Net 2 vectors', () => {
   const { self, self_short_id: shortId, steps } = vectors.short_id_ownership;
   const topology = newTopology({ name: parsePeerName(self), shortId });
   for (const step of steps) {
@@ -127,7 +130,7 @@ test('owners of short ids follow the golden run', () => {
   }
 });
 
-test('our own connections raise the version when they are added, established and removed', () => {
+test("adding, establishing or removing a local connection increments the local entry's version", () => {
   const topology = newTopology();
   topology.introduce(2 as PeerName, 'two', 7n, 9);
   topology.addConnection(link(2));
@@ -143,7 +146,7 @@ test('our own connections raise the version when they are added, established and
   assert.equal(topology.self.version, 3n);
 });
 
-test('a handshake creates an entry or fills a placeholder, and changes no other entry', () => {
+test('a handshake creates a peer entry or fills in a placeholder, but does not overwrite an existing entry', () => {
   const topology = newTopology();
   const created = topology.introduce(2 as PeerName, 'two', 7n, 9);
   assert.deepEqual([created.created, created.restarted], [true, false]);
@@ -160,12 +163,17 @@ test('a handshake creates an entry or fills a placeholder, and changes no other 
   assert.equal(topology.shortIds.ownerOf(11), 3);
 });
 
-test('the nickname from a handshake is cut to the maximum length', () => {
-  const { entry: stranger } = newTopology().introduce(2 as PeerName, 'n'.repeat(60_000), 7n, null);
-  assert.equal(stranger.nickname.length, 1024);
+test('a nickname from a handshake is truncated to the maximum length', () => {
+  const { entry: introduced } = newTopology().introduce(
+    2 as PeerName,
+    'n'.repeat(60_000),
+    7n,
+    null,
+  );
+  assert.equal(introduced.nickname.length, 1024);
 });
 
-test('if a peer with a lower name has our short id, we choose another one at once', () => {
+test('the local peer picks a new short ID when a peer with a lower name has the same one', () => {
   const topology = newTopology({ name: 5 as PeerName, shortId: 70 });
   const result = topology.introduce(2 as PeerName, 'two', 7n, 70);
   assert.deepEqual([result.selfChanged, result.mappingChanged], [true, true]);
@@ -174,7 +182,7 @@ test('if a peer with a lower name has our short id, we choose another one at onc
   assert.equal(topology.shortIds.ownerOf(topology.self.shortId!), 5);
 });
 
-test('without a free short id we keep ours, and choose another one when a peer is removed', () => {
+test('when no short ID is free, the local peer keeps its conflicting ID until one is released', () => {
   const topology = newTopology({ name: 9999 as PeerName, shortId: 0 });
   const peers = Array.from({ length: 4096 }, (_, id) => entry(id + 1, { shortId: id }));
   const update = topology.applyUpdate(encodeTopology(peers));
@@ -187,7 +195,7 @@ test('without a free short id we keep ours, and choose another one when a peer i
   assert.ok(topology.shortIds.owns(9999 as PeerName, topology.self.shortId));
 });
 
-test('garbage collection keeps neighbours and everybody they lead to', () => {
+test('garbage collection keeps neighbours and every peer reachable through them', () => {
   const topology = newTopology();
   const peers = [
     entry(2, { connections: linkMap([link(3, { established: false })]) }),
@@ -207,20 +215,20 @@ test('garbage collection keeps neighbours and everybody they lead to', () => {
   assert.deepEqual([...topology.peers.keys()], [1]);
 });
 
-test('unknown names are omitted from an update; without known names it has zero bytes', () => {
+test('encoding a topology update omits unknown peers and yields no bytes if all are unknown', () => {
   const topology = newTopology();
   assert.equal(topology.encode([7 as PeerName]).length, 0);
   const decoded = decodeTopology(topology.encode([7 as PeerName, 1 as PeerName]));
   assert.deepEqual(comparable(decoded), comparable([topology.self]));
 });
 
-test('short ids over 12 bits are relayed unchanged (C5)', () => {
+test('short IDs wider than 12 bits are relayed unchanged', () => {
   const topology = newTopology();
   topology.applyUpdate(encodeTopology([entry(2, { shortId: 60000 })]));
   assert.equal(decodeTopology(topology.encode([2 as PeerName]))[0]?.shortId, 60000);
 });
 
-test('a version at its maximum does not overflow', () => {
+test("the local entry's version does not overflow at 2^64 - 1", () => {
   const topology = newTopology();
   const former = entry(1, { uid: 5n, version: 2n ** 64n - 1n });
   topology.applyUpdate(encodeTopology([former]));
@@ -230,23 +238,23 @@ test('a version at its maximum does not overflow', () => {
 });
 
 for (const [what, made] of [
-  ['newer', { uid: 100n, version: 1_000n }],
-  ['of the last version', { uid: 100n, version: 2n ** 64n - 1n }],
-  ['of the last version, under a higher UID', { uid: 2n ** 63n, version: 2n ** 64n - 1n }],
+  ['a newer version', { uid: 100n, version: 1_000n }],
+  ['the maximum version', { uid: 100n, version: 2n ** 64n - 1n }],
+  ['the maximum version and a higher UID', { uid: 2n ** 63n, version: 2n ** 64n - 1n }],
 ] as const) {
   for (const isShort of [false, true]) {
-    const form = isShort ? 'short' : 'original';
-    test(`an invented entry of ours does not last: ${what}, in the ${form} form`, () => {
-      const us = newTopology();
+    const form = isShort ? 'compact' : 'legacy';
+    test(`the local peer overrides a forged entry about itself with ${what} (${form} encoding)`, () => {
+      const local = newTopology();
       const other = newTopology({ name: 2 as PeerName, uid: 7n });
       const [ownName, ownEntry] = [1 as PeerName, (): unknown => other.peers.get(1 as PeerName)];
       other.applyUpdate(encodeTopology([entry(1, made)]));
       const told = isShort ? other.encodeNews([ownName], true) : other.encode([ownName]);
-      assert.equal(us.applyUpdate(told).selfChanged, true);
-      assert.equal(us.applyUpdate(told).selfChanged, false, 'once is enough');
+      assert.equal(local.applyUpdate(told).selfChanged, true);
+      assert.equal(local.applyUpdate(told).selfChanged, false, 'once is enough');
       for (const target of [2, 3]) {
-        us.addConnection(link(target));
-        other.applyUpdate(isShort ? us.encodeNews([ownName], true) : us.encode([ownName]));
+        local.addConnection(link(target));
+        other.applyUpdate(isShort ? local.encodeNews([ownName], true) : local.encode([ownName]));
         const seen = ownEntry() as PeerEntry;
         assert.ok(seen.connections.has(target as PeerName), `the link to ${target} is believed`);
       }
@@ -254,7 +262,7 @@ for (const [what, made] of [
   }
 }
 
-test('an update beyond the limit of peers is refused completely', () => {
+test('a topology update that exceeds the peer limit is rejected as a whole', () => {
   const topology = newTopology();
   const targets = Array.from({ length: MAX_PEERS - 1 }, (_, i) => link(1000 + i));
   const update = encodeTopology([entry(2, { connections: linkMap(targets) })]);
@@ -267,14 +275,14 @@ test('an update beyond the limit of peers is refused completely', () => {
   assert.throws(() => topology.introduce(3 as PeerName, '', 1n, null), ProtocolError);
 });
 
-test('an entry of ours that another run has written is reported, and overtaken', () => {
+test('a newer entry with the local name but a different UID is reported as a name conflict', () => {
   const topology = newTopology();
   const rival = (version: bigint) => encodeTopology([entry(1, { uid: 5n, version })]);
   assert.equal(topology.applyUpdate(rival(topology.self.version + 1n)).rival?.uid, 5n);
   assert.equal(topology.applyUpdate(rival(topology.self.version - 1n)).rival, null);
 });
 
-/** Entries of the peers 2 to 5; ourselves are 1. */
+/** Random sequences of updates for peers 2 to 5. The local peer is 1. */
 const updates = fc.array(
   fc.array(
     fc.record({
@@ -286,7 +294,10 @@ const updates = fc.array(
   { maxLength: 5 },
 );
 
-/** One history per peer: what an entry says follows from its name and version. */
+/**
+ * Encodes entries whose content is derived from their name and version, so that equal versions
+ * never conflict.
+ */
 function payloadOf(records: readonly { name: number; version: bigint }[]) {
   const peers = records.map(({ name, version }) => {
     const targets = [1, 2, 3, 4, 5, 6].filter(
@@ -301,7 +312,7 @@ function payloadOf(records: readonly { name: number; version: bigint }[]) {
 const others = (topology: PeerTable) =>
   comparable([...topology.peers.values()].filter((peer) => peer.name !== topology.self.name));
 
-test('updates are idempotent, and their order does not matter', () => {
+test('topology updates are idempotent and independent of order', () => {
   fc.assert(
     fc.property(updates, fc.integer(), (list, seed) => {
       const payloads = list.map(payloadOf);
@@ -317,7 +328,7 @@ test('updates are idempotent, and their order does not matter', () => {
       const shuffled = payloads.map((p) => [random.float(), p] as const).sort(([a], [b]) => a - b);
       const other = newTopology({ shortId: 3 });
       for (const [, payload] of shuffled) other.applyUpdate(payload);
-      // Placeholders made for a version that was overtaken stay until the garbage collection.
+      // Placeholders created by a superseded version remain until garbage collection.
       forward.addConnection(link(2));
       other.addConnection(link(2));
       forward.introduce(2 as PeerName, '', 1n, null);
@@ -334,7 +345,7 @@ test('updates are idempotent, and their order does not matter', () => {
   );
 });
 
-test('two tables that exchange everything become equal, and every listed peer has an entry', () => {
+test('two peer tables converge after exchanging their full state', () => {
   fc.assert(
     fc.property(updates, updates, (left, right) => {
       const [a, b] = [newTopology(), newTopology({ name: 6 as PeerName })];

@@ -1,4 +1,7 @@
-/** When tables are made anew, and that neither updates nor broadcasts can buy too much of it. */
+/**
+ * Tests when routing tables are recalculated, and that topology updates and broadcasts cannot
+ * consume too much CPU time.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Clock } from '../../../../core/clock.js';
@@ -10,8 +13,10 @@ import {
 import type { RoutedPeer } from '../../../../mesh/topology/routes.js';
 import { seededRandom } from '../../../support/topology.js';
 
-/** Peer 1 is ours; each has links to the `width` next ones. */
-function keeperOf(count: number, width: number, clock?: Clock) {
+/**
+ * Creates a scheduler for peer 1 in a ring of `count` peers, each linked to the next `width` peers.
+ */
+function createScheduler(count: number, width: number, clock?: Clock) {
   const peers = new Map<PeerName, RoutedPeer>();
   for (let name = 1; name <= count; name++) {
     const links = Array.from({ length: width }, (_, i) => {
@@ -21,71 +26,71 @@ function keeperOf(count: number, width: number, clock?: Clock) {
     peers.set(name as PeerName, { connections: new Map(links) });
   }
   let tables = 0;
-  const keeper = new RouteScheduler(
+  const scheduler = new RouteScheduler(
     { localPeer: 1 as PeerName },
     { topology: { peers }, random: seededRandom(1), clock, onRecalculated: () => tables++ },
   );
-  return { keeper, tables: () => tables };
+  return { scheduler, tables: () => tables };
 }
 
-test('in a small topology, current tables are available immediately', () => {
-  const { keeper, tables } = keeperOf(5, 2);
-  keeper.request(1000);
-  assert.equal(keeper.nextTimeout()?.atMs, 1000 + RECALCULATION_DELAY_MS);
-  assert.equal(keeper.current(1000), keeper.routes);
+test('routing tables for a small topology are recalculated on demand without delay', () => {
+  const { scheduler, tables } = createScheduler(5, 2);
+  scheduler.request(1000);
+  assert.equal(scheduler.nextTimeout()?.atMs, 1000 + RECALCULATION_DELAY_MS);
+  assert.equal(scheduler.current(1000), scheduler.routes);
   assert.equal(tables(), 1);
-  keeper.request(1000);
-  assert.notEqual(keeper.current(1000), null, 'even at once');
-  assert.equal(keeper.nextTimeout(), null);
+  scheduler.request(1000);
+  assert.notEqual(scheduler.current(1000), null, 'even at once');
+  assert.equal(scheduler.nextTimeout(), null);
 });
 
-test('in a huge topology that keeps changing, there are pauses between recalculations', () => {
-  const { keeper, tables } = keeperOf(2_000, 100);
+test('route recalculation is throttled in a large topology that keeps changing', () => {
+  const { scheduler, tables } = createScheduler(2_000, 100);
   let refused = 0;
   for (let nowMs = 1000; nowMs < 2000; nowMs++) {
-    keeper.request(nowMs);
-    if (keeper.current(nowMs) === null) refused++;
-    keeper.forGossip(nowMs);
-    const next = keeper.nextTimeout();
-    if (next !== null && next.atMs <= nowMs) keeper.handleTimeout(nowMs);
+    scheduler.request(nowMs);
+    if (scheduler.current(nowMs) === null) refused++;
+    scheduler.forGossip(nowMs);
+    const next = scheduler.nextTimeout();
+    if (next !== null && next.atMs <= nowMs) scheduler.handleTimeout(nowMs);
   }
   assert.ok(tables() >= 5 && tables() <= 11, `${tables()} tables in a second`);
   assert.ok(refused > 900);
 });
 
-test('broadcasts of many new sources do not exceed the budget in a huge topology', () => {
-  const { keeper } = keeperOf(2_000, 100);
+test('broadcasts from many new sources do not exceed the route calculation budget', () => {
+  const { scheduler } = createScheduler(2_000, 100);
   const ask = (nowMs: number): number => {
-    const { broadcastHops } = keeper.forGossip(nowMs);
+    const { broadcastHops } = scheduler.forGossip(nowMs);
     let answered = 0;
     for (let source = 2; source <= 2_000; source++) {
       if (broadcastHops(source as PeerName).length > 0) answered++;
     }
     return answered;
   };
-  keeper.current(0);
+  scheduler.current(0);
   ask(0);
-  const refused = keeper.walksRefused;
+  const refused = scheduler.walksRefused;
   assert.ok(refused > 1000, `${refused}`);
   ask(1000);
-  assert.ok(keeper.walksRefused - refused < refused, 'the others have their turn later');
+  assert.ok(scheduler.walksRefused - refused < refused, 'the others have their turn later');
 });
 
-test('calculating broadcast routes takes at most a tenth of a processor, however slow it is', () => {
-  // Each look at the clock finds it further, so that a walk takes so long.
+test('calculating broadcast routes uses at most 10% of a CPU, regardless of CPU speed', () => {
+  // Every clock read advances the time, so each graph traversal appears to take `walkMs`.
   for (const walkMs of [1, 40, 700]) {
     let readMs = 0;
     const nowMs = (): number => {
       readMs += walkMs;
       return readMs;
     };
-    const { keeper } = keeperOf(3_000, 3, { nowMs, wallMs: nowMs });
+    const { scheduler } = createScheduler(3_000, 3, { nowMs, wallMs: nowMs });
     let walks = 0;
     let source = 2;
     for (let atMs = 0; atMs <= 60_000; atMs += 20) {
-      const before = keeper.walksRefused;
-      keeper.forGossip(atMs).broadcastHops(source as PeerName);
-      if (keeper.walksRefused === before) {
+      const before = scheduler.walksRefused;
+      scheduler.forGossip(atMs).broadcastHops(source as PeerName);
+      if (scheduler.walksRefused === before) {
         walks++;
         source++;
       }
@@ -94,35 +99,35 @@ test('calculating broadcast routes takes at most a tenth of a processor, however
     const spentMs = walks * walkMs;
     assert.ok(spentMs <= 250 + 6_000 + walkMs, `${walks} walks of ${walkMs} ms in a minute`);
     assert.ok(source === 2_990 || spentMs > 5_000, `${walks} of ${walkMs} ms is not the share`);
-    const refused = keeper.walksRefused;
-    for (let i = 0; i < 1_000; i++) keeper.forGossip(60_000).broadcastHops(2 as PeerName);
-    assert.equal(keeper.walksRefused, refused, 'what is known costs nothing');
+    const refused = scheduler.walksRefused;
+    for (let i = 0; i < 1_000; i++) scheduler.forGossip(60_000).broadcastHops(2 as PeerName);
+    assert.equal(scheduler.walksRefused, refused, 'what is known costs nothing');
   }
 });
 
-test('on a slow machine the pauses between recalculations are longer', () => {
+test('routes are recalculated less often on a slow host', () => {
   let readMs = 0;
   const nowMs = (): number => {
     readMs += 400;
     return readMs;
   };
-  const { keeper, tables } = keeperOf(2_000, 100, { nowMs, wallMs: nowMs });
+  const { scheduler, tables } = createScheduler(2_000, 100, { nowMs, wallMs: nowMs });
   for (let atMs = 1_000; atMs < 11_000; atMs += 5) {
-    keeper.request(atMs);
-    keeper.current(atMs);
+    scheduler.request(atMs);
+    scheduler.current(atMs);
   }
   assert.ok(tables() >= 5 && tables() <= 10, `${tables()} tables in ten seconds`);
 });
 
-test('a busy machine makes no pauses in a small topology', () => {
+test('route recalculation is not throttled in a small topology, even on a slow host', () => {
   let readMs = 0;
   const nowMs = (): number => {
     readMs += 400;
     return readMs;
   };
-  const { keeper } = keeperOf(5, 2, { nowMs, wallMs: nowMs });
+  const { scheduler } = createScheduler(5, 2, { nowMs, wallMs: nowMs });
   for (const atMs of [1000, 1001, 1002]) {
-    keeper.request(atMs);
-    assert.notEqual(keeper.current(atMs), null);
+    scheduler.request(atMs);
+    assert.notEqual(scheduler.current(atMs), null);
   }
 });

@@ -1,4 +1,7 @@
-/** Routing tables against the original's, against a plain reading of the rules, and in whole meshes. */
+/**
+ * Checks routing tables against Weave Net 2 vectors, a reference implementation and mesh-wide
+ * properties.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -60,14 +63,14 @@ interface RouteVectors {
 }
 
 const unicastRecord = (table: ReadonlyMap<PeerName, PeerName>, self: string) => ({
-  // The original lists itself with hop 0.
+  // Weave Net 2 includes the local peer in its table, with an all-zero next hop.
   [self]: '00:00:00:00:00:00',
   ...Object.fromEntries([...table].map(([to, via]) => [formatPeerName(to), formatPeerName(via)])),
 });
 const hopTexts = (hops: readonly PeerName[]) => [...hops].sort((a, b) => a - b).map(formatPeerName);
 
 for (const item of loadVectors<RouteVectors>('routes.json').cases) {
-  test(`all tables of ${item.name} equal the original's`, () => {
+  test(`routing tables match Weave Net 2 for the topology ${item.name}`, () => {
     const links = item.connections.map(({ from, to, established }) => ({
       from: parsePeerName(from),
       to: parsePeerName(to),
@@ -97,7 +100,7 @@ for (const item of loadVectors<RouteVectors>('routes.json').cases) {
   });
 }
 
-/** Section 7.1 word for word. */
+/** Reference breadth-first search that follows section 7.1 of the specification literally. */
 function referenceWalk(
   view: TopologyView,
   start: PeerName,
@@ -142,7 +145,7 @@ function referenceBroadcast(
     .map(({ remotePeer }) => remotePeer);
 }
 
-/** Peers with scattered names, and directed links between them that need not agree. */
+/** Generates topologies with random peer names and directed links that may be asymmetric. */
 const anyTopology = fc
   .uniqueArray(fc.integer({ min: 1, max: 2 ** 48 - 1 }), { minLength: 1, maxLength: 12 })
   .chain((names) => {
@@ -162,7 +165,7 @@ const anyTopology = fc
 
 const sorted = (hops: readonly PeerName[]): PeerName[] => [...hops].sort((a, b) => a - b);
 
-test('all tables equal those of a literal implementation of the rules', () => {
+test('routing tables match a reference implementation for any topology', () => {
   fc.assert(
     fc.property(anyTopology, ({ names, links }) => {
       const view = viewOf(names, links);
@@ -188,7 +191,7 @@ function sortedMap<V>(map: ReadonlyMap<PeerName, V>): Map<PeerName, V> {
   return new Map([...map].sort(([a], [b]) => a - b));
 }
 
-test('on a symmetric topology every reachable peer gets each broadcast exactly once', () => {
+test('in a symmetric topology, every reachable peer receives each broadcast exactly once', () => {
   const names = fc.uniqueArray(fc.integer({ min: 1, max: 999 }), { minLength: 2, maxLength: 14 });
   const graph = names.chain((list) =>
     fc.tuple(
@@ -227,7 +230,8 @@ test('on a symmetric topology every reachable peer gets each broadcast exactly o
           const behind = [...table.branches(source)];
           const hops = new Set(behind.map(([, hop]) => hop));
           assert.deepEqual(sorted([...hops]), sorted(table.broadcast.get(source)!));
-          // Whoever is behind a neighbour is behind it for the neighbour as well, or is that.
+          // A peer reached through a next hop is either that hop or in the hop's own broadcast
+          // subtree.
           for (const [peer, hop] of behind) {
             assert.ok(peer === hop || routes.get(hop)?.branches(source).has(peer));
             assert.notEqual(peer, relay);
@@ -239,9 +243,9 @@ test('on a symmetric topology every reachable peer gets each broadcast exactly o
   );
 });
 
-test('neighbours are chosen in proportion to the number of peers reached through them', () => {
-  // Peer 1 has the neighbours 2, with nobody behind, and 3, with eight peers behind: weights 1 and
-  // 9. Both are needed, so what the weights decide is who is drawn first.
+test('gossip neighbours are chosen in proportion to the number of peers reached through them', () => {
+  // Neighbour 2 is a leaf (weight 1) and neighbour 3 leads to eight more peers (weight 9). Both are
+  // always selected, so the weights only decide which comes first.
   const names = [1, 2, 3, 11, 12, 13, 14, 15, 16, 17, 18];
   const pairs = [[1, 2], [1, 3], ...names.slice(3).map((name) => [3, name])] as [number, number][];
   const links = pairs.flatMap(([a, b]) => [
@@ -257,22 +261,22 @@ test('neighbours are chosen in proportion to the number of peers reached through
   assert.ok(heavyFirst > 860 && heavyFirst < 940, `${heavyFirst} of 1000, 900 expected`);
 });
 
-test('an unknown local peer or source has no routes', () => {
+test('a local peer or broadcast source that is missing from the topology has no routes', () => {
   const view = viewOf([1, 2], [{ from: 1, to: 2, established: true }]);
-  const stranger = computeRoutes(view, 9 as PeerName);
-  assert.equal(stranger.unicast.size + stranger.unicastAll.size, 0);
-  assert.deepEqual(stranger.broadcastAll(1 as PeerName), []);
-  assert.deepEqual(stranger.broadcast.get(1 as PeerName), []);
-  assert.deepEqual(stranger.randomNeighbours(null, seededRandom(1)), []);
+  const unknownPeerRoutes = computeRoutes(view, 9 as PeerName);
+  assert.equal(unknownPeerRoutes.unicast.size + unknownPeerRoutes.unicastAll.size, 0);
+  assert.deepEqual(unknownPeerRoutes.broadcastAll(1 as PeerName), []);
+  assert.deepEqual(unknownPeerRoutes.broadcast.get(1 as PeerName), []);
+  assert.deepEqual(unknownPeerRoutes.randomNeighbours(null, seededRandom(1)), []);
   assert.deepEqual(computeRoutes(view, 1 as PeerName).broadcastAll(9 as PeerName), []);
 });
 
-test('links to peers without an entry are ignored', () => {
+test('route calculation ignores links to peers that have no topology entry', () => {
   const view = viewOf([1], [{ from: 1, to: 2, established: true }]);
   assert.equal(computeRoutes(view, 1 as PeerName).unicastAll.size, 0);
 });
 
-test('reading only what has changed gives the same routes', () => {
+test('incremental route calculation gives the same routes as a full calculation', () => {
   const random = seededRandom(5);
   const below = (limit: number): number => Math.floor(random.float() * limit);
   const self = { name: 1 as PeerName, nickname: 'host1', uid: 1n, shortId: null };

@@ -1,4 +1,4 @@
-/** Ownership of short ids, step by step. The golden run is in topology.test.ts. */
+/** Tests short ID ownership. The comparison with Weave Net 2 vectors is in peer-table.test.ts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -8,7 +8,7 @@ import { seededRandom } from '../../../support/topology.js';
 
 const [A, B, C] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 
-test('the peer with the lower name owns a contested id, and the next lowest inherits it', () => {
+test('the peer with the lowest name owns a contested short ID, and the next lowest inherits it', () => {
   const ids = new ShortIds();
   assert.equal(ids.add(B, 5), false, 'a fresh id changes no mapping');
   assert.equal(ids.add(C, 5), false, 'a higher name waits');
@@ -23,7 +23,7 @@ test('the peer with the lower name owns a contested id, and the next lowest inhe
   assert.equal(ids.add(C, 5), true, 'an id that was used before counts as changed');
 });
 
-test('ids over 12 bits and absent ones have no owner (C5)', () => {
+test('a missing short ID or one wider than 12 bits has no owner', () => {
   const ids = new ShortIds();
   for (const id of [SHORT_ID_COUNT, 65535, null]) {
     assert.equal(ids.add(A, id), false);
@@ -32,7 +32,7 @@ test('ids over 12 bits and absent ones have no owner (C5)', () => {
   }
 });
 
-test('chooses the one free id of 4096, and none when all are taken', () => {
+test('choose() finds the last free short ID and returns null when all 4,096 are taken', () => {
   const ids = new ShortIds();
   for (let id = 0; id < SHORT_ID_COUNT; id++) if (id !== 1234) ids.add((100 + id) as PeerName, id);
   assert.equal(ids.choose(seededRandom(1)), 1234);
@@ -40,7 +40,7 @@ test('chooses the one free id of 4096, and none when all are taken', () => {
   assert.equal(ids.choose(seededRandom(1)), null);
 });
 
-test('after any history, the owner is the lowest name that announces the id', () => {
+test('after any sequence of changes, a short ID belongs to the lowest peer name that announces it', () => {
   const step = fc.record({
     name: fc.integer({ min: 1, max: 6 }),
     id: fc.option(fc.integer({ min: 0, max: 2 })),

@@ -1,4 +1,4 @@
-/** News of the topology on its way out: merging, messages of bounded size, memory. */
+/** Tests outgoing topology gossip: merging, message size limits and memory use. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { MAX_CONTROL_FRAME_BYTES } from '../../../../core/limits.js';
@@ -13,14 +13,14 @@ import { comparable, entry, link, linkMap, seededRandom } from '../../../support
 
 const self = { name: 1 as PeerName, nickname: 'self', uid: 1n, shortId: null };
 
-function rig() {
+function setUp() {
   const topology = new PeerTable({ self }, { random: seededRandom(1) });
   const channel = new TopologyChannel({ topology, onUpdate: () => {} });
   return { topology, channel };
 }
 
-test('an update too large for one message is sent in several', () => {
-  const from = rig();
+test('a topology update that is too large for one message is split into several', () => {
+  const from = setUp();
   const remoteTcpAddr = '€'.repeat(MAX_REMOTE_ADDRESS_LENGTH);
   const peers = Array.from({ length: 45 }, (_, p) => {
     const links = Array.from({ length: 400 }, (_, i) => link(1000 + i, { remoteTcpAddr }));
@@ -32,14 +32,14 @@ test('an update too large for one message is sent in several', () => {
   const payloads = [...(from.channel.completeState()?.encode() ?? [])];
   assert.ok(payloads.length > 1, 'the whole is above the limit');
   for (const payload of payloads) assert.ok(payload.length < MAX_CONTROL_FRAME_BYTES - 4096);
-  const to = rig();
+  const to = setUp();
   for (const payload of payloads.reverse()) to.channel.onGossip(payload, UNKNOWN_PEER, 0);
   const others = (table: PeerTable) => [...table.peers.values()].filter(({ name }) => name > 1);
   assert.deepEqual(comparable(others(to.topology)), comparable(others(from.topology)));
 });
 
-test('merging joins the names and does not change objects shared with other neighbours', () => {
-  const { topology, channel } = rig();
+test('merging topology updates combines their peers without mutating the inputs', () => {
+  const { topology, channel } = setUp();
   const peers = [2, 3, 4].map((name) => entry(name));
   channel.onGossip(encodeTopology(peers), UNKNOWN_PEER, 0);
   const [a, b, c] = peers.map(({ name }) => channel.news(new Set([name])));
@@ -52,8 +52,8 @@ test('merging joins the names and does not change objects shared with other neig
   assert.ok((merged.heldBytes ?? 0) > (a.heldBytes ?? 0));
 });
 
-test('only the shortened form of long names and addresses stays in memory', () => {
-  const { topology, channel } = rig();
+test('truncated nicknames and addresses do not keep the original long strings in memory', () => {
+  const { topology, channel } = setUp();
   const before = process.memoryUsage().heapUsed;
   const long = 'x'.repeat(2 * 1024 * 1024);
   for (let name = 2; name < 66; name++) {

@@ -1,4 +1,4 @@
-/** Topology payloads against those of the original, and what the codec refuses. */
+/** Tests the topology codec against Weave Net 2 payloads and invalid input. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -30,7 +30,7 @@ interface GossipVectors {
 }
 
 for (const { name, hex, peers } of loadVectors<GossipVectors>('topology-gossip.json').cases) {
-  test(`decodes and re-encodes ${name}`, () => {
+  test(`decodes and re-encodes the Weave Net 2 topology payload ${name}`, () => {
     const expected = peers.map(fromVector);
     const decoded = decodeTopology(fromHex(hex));
     assert.deepEqual(
@@ -46,8 +46,8 @@ for (const { name, hex, peers } of loadVectors<GossipVectors>('topology-gossip.j
   });
 }
 
-test('one peer with one connection has the bytes of the worked example', () => {
-  // docs/reference/wire-protocol.md 2.3
+test('a peer with one connection encodes to the example bytes in the wire protocol reference', () => {
+  // Source: docs/reference/wire-protocol.md, section 2.3.
   const expected =
     '62ff81030101' +
     '0b7065657253756d6d617279' +
@@ -111,7 +111,7 @@ const peerArbitrary = fc.record({
   ),
 });
 
-test('every table survives the round trip', () => {
+test('any topology survives an encode and decode round trip', () => {
   fc.assert(
     fc.property(fc.array(peerArbitrary, { maxLength: 6 }), (records) => {
       const peers = records.map(({ name, links, ...rest }) =>
@@ -131,13 +131,13 @@ test('every table survives the round trip', () => {
 const code = (wanted: string) => (error: unknown) =>
   error instanceof DecodeError && error.code === wanted;
 
-test('a summary without its list is an error, unlike in the original (C4)', () => {
+test('rejects a peer summary that lacks its connection list, unlike Weave Net 2', () => {
   const summary = gob.struct('peerSummary', { NameByte: gob.bytes });
   const payload = new GobEncoder().encode(summary, { NameByte: new Uint8Array(6) }).finish();
   assert.throws(() => decodeTopology(payload), code('gob-end'));
 });
 
-test('names that do not have six bytes are refused (C6)', () => {
+test('rejects peer names that are not six bytes long', () => {
   const summary = gob.struct('peerSummary', { NameByte: gob.bytes });
   const list = gob.slice(gob.struct('connectionSummary', { NameByte: gob.bytes }));
   for (const bytes of [0, 5, 7]) {
@@ -151,7 +151,7 @@ test('names that do not have six bytes are refused (C6)', () => {
   }
 });
 
-test('overlong nicknames and addresses are cut, not refused', () => {
+test('overlong nicknames and addresses are truncated rather than rejected', () => {
   const connections = linkMap([link(2, { remoteTcpAddr: '1'.repeat(1_000_000) })]);
   const nickname = 'n'.repeat(1_000_000);
   const [peer] = decodeTopology(encodeTopology([entry(1, { nickname, connections })]));

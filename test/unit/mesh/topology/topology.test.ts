@@ -1,4 +1,4 @@
-/** What neighbours are told about our links, and when. */
+/** Tests when changes to local links are announced to neighbours. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
@@ -7,7 +7,7 @@ import { seededRandom } from '../../../support/topology.js';
 
 const [SELF, NEIGHBOUR] = [1 as PeerName, 2 as PeerName];
 
-test('a neighbour is told at once that the link to it can be used', () => {
+test('an established link is announced to that neighbour immediately and to other peers after a delay', () => {
   const sent: string[] = [];
   const topology = new Topology(
     { self: { name: SELF, nickname: 'self', uid: 1n, shortId: 1 } },

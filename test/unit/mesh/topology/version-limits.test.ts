@@ -1,4 +1,4 @@
-/** What a member invents about another host can always be overtaken by that host. */
+/** Tests that a host can always override a topology entry that another member forged for it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
@@ -8,10 +8,10 @@ import { encodeTopology } from '../../../../mesh/topology/topology-codec.js';
 import { VersionLimits } from '../../../../mesh/topology/version-limits.js';
 import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
 
-const [OWNER, READER, ORIGINAL] = [1, 2, 3] as PeerName[] as [PeerName, PeerName, PeerName];
+const [OWNER, READER, LEGACY_PEER] = [1, 2, 3] as PeerName[] as [PeerName, PeerName, PeerName];
 const LAST = 2n ** 64n - 1n;
 
-/** Two hosts with a book in common. */
+/** Creates the peer tables of two hosts that share a record store. */
 function twoHosts() {
   const withKey = new Set([OWNER, READER]);
   const readers: Reader<unknown>[] = [];
@@ -31,24 +31,24 @@ function twoHosts() {
     return new PeerTable({ self: identity }, { random: seededRandom(self), members });
   }) as [PeerTable, PeerTable];
   owner.addConnection(link(READER));
-  const tell = (): void => void reader.applyUpdate(owner.encodeNews([OWNER], true));
-  return { owner, reader, withKey, tell };
+  const sendOwnEntry = (): void => void reader.applyUpdate(owner.encodeNews([OWNER], true));
+  return { owner, reader, withKey, sendOwnEntry };
 }
 
-const invention = (version: bigint): Uint8Array =>
+const forgedEntry = (version: bigint): Uint8Array =>
   encodeTopology([entry(OWNER, { uid: LAST, version })]);
-const isTrueAt = (table: PeerTable): boolean => table.peers.get(OWNER)?.uid === 5n;
+const hasGenuineEntry = (table: PeerTable): boolean => table.peers.get(OWNER)?.uid === 5n;
 
-test('a host overtakes each invention that others take, and keeps versions to spare', () => {
-  const { owner, reader, tell } = twoHosts();
+test('a host overrides every forged topology entry without running out of version numbers', () => {
+  const { owner, reader, sendOwnEntry } = twoHosts();
   let taken = 0;
   for (const start of [7n, 2n ** 32n, 2n ** 40n, 2n ** 63n, LAST]) {
     for (const version of [start, owner.self.version + 2n ** 32n - 1n]) {
-      reader.applyUpdate(invention(version));
-      if (!isTrueAt(reader)) taken += 1;
-      owner.applyUpdate(invention(version));
-      tell();
-      assert.ok(isTrueAt(reader), `${version}`);
+      reader.applyUpdate(forgedEntry(version));
+      if (!hasGenuineEntry(reader)) taken += 1;
+      owner.applyUpdate(forgedEntry(version));
+      sendOwnEntry();
+      assert.ok(hasGenuineEntry(reader), `${version}`);
     }
   }
   assert.ok(taken >= 4, `${taken}`);
@@ -56,23 +56,23 @@ test('a host overtakes each invention that others take, and keeps versions to sp
   assert.ok(owner.self.version < 2n ** 63n + 2n ** 35n);
 });
 
-test('what was invented before the key of a host was known gives way afterwards', () => {
-  const { reader, withKey, tell } = twoHosts();
+test("a forged topology entry is replaced once the host's key becomes known", () => {
+  const { reader, withKey, sendOwnEntry } = twoHosts();
   withKey.delete(OWNER);
-  reader.applyUpdate(invention(LAST));
-  tell();
-  assert.ok(!isTrueAt(reader), 'it may be an original');
+  reader.applyUpdate(forgedEntry(LAST));
+  sendOwnEntry();
+  assert.ok(!hasGenuineEntry(reader), 'it may be an original');
   withKey.add(OWNER);
-  tell();
-  assert.ok(isTrueAt(reader));
+  sendOwnEntry();
+  assert.ok(hasGenuineEntry(reader));
 });
 
-test('of names without a key a thousand get an entry, and all members do', () => {
+test('topology entries are limited for peers without a host key but not for members', () => {
   const { reader, withKey } = twoHosts();
   const names = Array.from({ length: 9_000 }, (_, i) => (100 + i) as PeerName);
   for (const name of names.slice(-500)) withKey.add(name);
-  const invented = entry(ORIGINAL, { connections: linkMap(names.map((name) => link(name))) });
-  const payload = encodeTopology([invented, ...names.slice(0, 8_500).map((name) => entry(name))]);
+  const forged = entry(LEGACY_PEER, { connections: linkMap(names.map((name) => link(name))) });
+  const payload = encodeTopology([forged, ...names.slice(0, 8_500).map((name) => entry(name))]);
   for (let i = 0; i < 2; i++) {
     reader.applyUpdate(payload);
     assert.equal(reader.peers.size, MAX_STRANGERS + 501);

@@ -1,19 +1,22 @@
-/** Builds TCP and UDP frames and sums their checksums in the plainest way, to test offloads. */
+/**
+ * Builds TCP and UDP frames for offload tests, using a simple reference implementation of the
+ * Internet checksum.
+ */
 import { toHex } from '../../../../../core/bytes.js';
 import { LargeFrame } from '../../../../../fastdp/packet/large-frame.js';
 import { TCP, UDP } from '../../../../../fastdp/packet/transport.js';
 
 export interface IpFrame {
-  /** TCP otherwise; what is said of TCP alone does not matter then. */
+  /** Whether to build a UDP frame instead of TCP. The TCP-specific fields are then ignored. */
   readonly udp?: boolean;
   readonly ipv6?: boolean;
-  /** VLAN tags in front of the network header; IPv4 only. */
+  /** Number of VLAN tags before the IP header. Only supported for IPv4. */
   readonly tags?: number;
-  /** Bytes of TCP options, a multiple of 4. */
+  /** Length of the TCP options in bytes. Must be a multiple of 4. */
   readonly optionBytes?: number;
   readonly sequence?: number;
   readonly id?: number;
-  /** IPv4 without the don't-fragment bit. */
+  /** Whether to clear the IPv4 DF bit. */
   readonly fragmentable?: boolean;
   readonly flags?: number;
   readonly port?: number;
@@ -28,7 +31,7 @@ export interface BuiltFrame {
   readonly headerBytes: number;
 }
 
-/** Words of 16 bits in big-endian order, one at a time. */
+/** Returns the ones' complement sum of the bytes, read as big-endian 16-bit words. */
 export function plainSum(bytes: Uint8Array): number {
   let sum = 0;
   for (let i = 0; i < bytes.length; i += 2) {
@@ -47,7 +50,10 @@ function pseudoHeader(frame: Uint8Array, ipAt: number, transportAt: number): Uin
   return Uint8Array.of(...addresses, 0, protocol, bytes >>> 8, bytes & 255);
 }
 
-/** @returns the transport checksum over the frame as it is; 0 if the one inside is right. */
+/**
+ * Computes the transport checksum, including the checksum field. Returns 0 if the frame's checksum
+ * is valid.
+ */
 export function transportChecksum(frame: Uint8Array, ipAt: number, transportAt: number): number {
   const pseudo = plainSum(pseudoHeader(frame, ipAt, transportAt));
   let sum = pseudo + plainSum(frame.subarray(transportAt));
@@ -55,12 +61,15 @@ export function transportChecksum(frame: Uint8Array, ipAt: number, transportAt: 
   return ~sum & 0xffff;
 }
 
-/** Sum of the pseudo header, as it stands in a frame whose checksum is open. */
+/**
+ * Returns the pseudo-header sum, which is what the checksum field holds in a frame with a partial
+ * checksum.
+ */
 export function openChecksum(frame: Uint8Array, ipAt: number, transportAt: number): number {
   return plainSum(pseudoHeader(frame, ipAt, transportAt));
 }
 
-/** A whole frame with right checksums. */
+/** Builds a complete frame with valid checksums. */
 export function ipFrame(spec: IpFrame): BuiltFrame {
   const tags = spec.tags ?? 0;
   const isIpv6 = spec.ipv6 === true;
@@ -103,12 +112,12 @@ export function ipFrame(spec: IpFrame): BuiltFrame {
   }
   bytes.set(spec.payload, headerBytes);
   const checksumAt = transportAt + (isUdp ? 6 : 16);
-  // Zero and ffff mean the same here; the kernel's completion and ours write the latter.
+  // 0x0000 and 0xffff are equivalent checksums. Both the kernel and the data plane write 0xffff.
   view.setUint16(checksumAt, transportChecksum(bytes, ipAt, transportAt) || 0xffff);
   return { bytes, ipAt, transportAt, checksumAt, headerBytes };
 }
 
-/** A frame that is to be cut into segments. */
+/** Parameters of a GSO frame. */
 export interface LargeShape {
   readonly ipv6: boolean;
   readonly payload: Uint8Array;
@@ -132,7 +141,7 @@ export function largeFrame(shape: LargeShape): LargeFrame {
   return large;
 }
 
-/** For messages of failed assertions. */
+/** Converts frames to hex so that assertion failures are readable. */
 export function hexList(frames: readonly Uint8Array[]): string[] {
   return frames.map((frame) => toHex(frame));
 }

@@ -1,4 +1,7 @@
-/** Joining segments: what comes out, cut again, is what went in, in the same order. */
+/**
+ * Tests segment coalescing. Segmenting the coalesced output again must yield the original frames in
+ * the original order.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -12,14 +15,14 @@ import { OpenChecksum } from '../../../../../fastdp/packet/open-checksum.js';
 import { hexList, type IpFrame, ipFrame, transportChecksum } from './frames.js';
 
 interface Result {
-  /** Frames as a receiver that cuts joined ones sees them. */
+  /** The output frames, after coalesced frames have been segmented again. */
   readonly frames: Uint8Array[];
-  /** Segments per write. */
+  /** Number of segments in each write. */
   readonly writes: number[];
 }
 
 interface Setting {
-  /** Whether frames lie in the joiner's stable buffer. */
+  /** Whether the input frames are in the coalescer's stable buffer. */
   readonly stable?: boolean;
   readonly mayBeOpen?: boolean;
   readonly joinsUdp?: boolean;
@@ -39,7 +42,7 @@ function join(
       return true;
     },
     writeJoined(from, joined) {
-      writes.push(cut(from, joined, frames));
+      writes.push(resegment(from, joined, frames));
       return true;
     },
   };
@@ -56,7 +59,7 @@ function join(
   return { frames, writes };
 }
 
-function cut(from: Uint8Array, joined: JoinedFrame, frames: Uint8Array[]): number {
+function resegment(from: Uint8Array, joined: JoinedFrame, frames: Uint8Array[]): number {
   const parts: Uint8Array[] = [joined.header.slice(0, joined.headerBytes)];
   for (let i = 0; i < joined.pieceCount; i++) {
     const offset = joined.pieceOffsets[i] as number;
@@ -74,7 +77,7 @@ function cut(from: Uint8Array, joined: JoinedFrame, frames: Uint8Array[]): numbe
   return count;
 }
 
-/** Consecutive segments of one flow. */
+/** Builds consecutive segments of one flow with the given payload sizes. */
 function flow(sizes: readonly number[], spec: Partial<IpFrame> = {}): Uint8Array[] {
   let sequence = spec.sequence ?? 0xffff_f000;
   return sizes.map((size, index) => {
@@ -85,7 +88,7 @@ function flow(sizes: readonly number[], spec: Partial<IpFrame> = {}): Uint8Array
   });
 }
 
-test('segments of one flow become one frame, the last may be short', () => {
+test('coalesces consecutive segments of a flow into one frame, including a short final segment', () => {
   const specs = [{}, { ipv6: true }, { optionBytes: 0 }, { udp: true }, { udp: true, ipv6: true }];
   for (const spec of [...specs, { fragmentable: true }, { udp: true, fragmentable: true }]) {
     const inputs = flow([1000, 1000, 1000, 401], spec);
@@ -95,7 +98,7 @@ test('segments of one flow become one frame, the last may be short', () => {
   }
 });
 
-test('PSH, a short segment, the segment limit and the size limit end a frame', () => {
+test('coalescing stops at a PSH flag, a short segment, the segment limit or the size limit', () => {
   const pushed = flow([800, 800, 800, 800]);
   const again = ipFrame({
     payload: pushed[1]?.slice(-800) as Uint8Array,
@@ -110,7 +113,7 @@ test('PSH, a short segment, the segment limit and the size limit end a frame', (
   assert.deepEqual(join(flow(new Array<number>(50).fill(1400))).writes, [46, 4]);
 });
 
-test('a wrong checksum passes alone and untouched, and so does what surrounds it', () => {
+test('a segment with a bad checksum is passed through unchanged and not coalesced', () => {
   for (const wrong of [0, 1, 2]) {
     const inputs = flow([500, 500, 500]);
     const frame = inputs[wrong] as Uint8Array;
@@ -123,7 +126,7 @@ test('a wrong checksum passes alone and untouched, and so does what surrounds it
   assert.deepEqual(join(badIp).writes, [1, 1]);
 });
 
-test('UDP: each datagram of a size of its own, empty or without a checksum passes alone', () => {
+test('does not coalesce UDP datagrams that are empty, lack a checksum or grow in size', () => {
   const udp = { udp: true };
   assert.deepEqual(join(flow([700, 701, 701, 699, 699], udp)).writes, [1, 3, 1]);
   assert.deepEqual(join(flow([5, 0, 5, 5], udp)).writes, [1, 1, 2]);
@@ -143,7 +146,7 @@ test('UDP: each datagram of a size of its own, empty or without a checksum passe
     assert.deepEqual(hexList(frames), hexList(inputs));
   }
   const zeros = ipFrame({ udp: true, payload: Uint8Array.of(0, 0) });
-  // The payload makes the sum ffff, as if the field's zero were a right checksum.
+  // Choose the payload so that the sum is 0xffff, which makes the zero checksum field look valid.
   const { bytes, ipAt, transportAt, checksumAt, headerBytes } = zeros;
   bytes.fill(0, checksumAt, checksumAt + 2);
   const rest = transportChecksum(bytes, ipAt, transportAt);
@@ -156,14 +159,14 @@ test('UDP: each datagram of a size of its own, empty or without a checksum passe
   assert.deepEqual(join([first, other, second]).writes, [1, 1, 1]);
 });
 
-test('packets that may be fragmented are joined only if each would get its number again', () => {
+test('coalesces packets without DF only if their IP IDs are consecutive', () => {
   for (const udp of [false, true]) {
     const inputs = flow([500, 500, 500, 500], { udp, fragmentable: true, id: 65533 });
     assert.deepEqual(join(inputs).writes, [4]);
     const [a, b, c] = inputs as [Uint8Array, Uint8Array, Uint8Array];
     assert.deepEqual(join([a, c]).writes, [1, 1]);
     assert.deepEqual(join([b, a]).writes, [1, 1]);
-    // Later fragments, with right checksums of their IP headers.
+    // Turn the packets into non-first fragments with valid IP header checksums.
     for (const frame of inputs) {
       const view = new DataView(frame.buffer);
       view.setUint16(20, 1);
@@ -173,7 +176,7 @@ test('packets that may be fragmented are joined only if each would get its numbe
   }
 });
 
-test('frames that may not be joined are written one by one', () => {
+test('does not coalesce segments with mismatched headers, padding or a sequence gap', () => {
   const [a, b] = flow([300, 300]) as [Uint8Array, Uint8Array];
   const change = (at: number, value: number): Uint8Array => {
     const out = b.slice();
@@ -205,7 +208,7 @@ test('frames that may not be joined are written one by one', () => {
   assert.deepEqual(join([a, b], { stable: false }).writes, [1, 1], 'a buffer that is not stable');
 });
 
-/** Without the identification of a packet that is never fragmented, as it may change. */
+/** Zeroes the IP ID and header checksum of a DF packet, because coalescing may change them. */
 function withoutId(frame: Uint8Array): Uint8Array {
   const out = frame.slice();
   if (out.length >= 34 && out[12] === 8 && out[20] === 0x40) {
@@ -215,7 +218,7 @@ function withoutId(frame: Uint8Array): Uint8Array {
   return out;
 }
 
-test('any mix of flows and other bytes comes out as it went in', () => {
+test('coalescing preserves the content and order of any mix of flows and random bytes', () => {
   const chunk = fc.oneof(
     fc.uint8Array({ maxLength: 100 }).map((bytes) => [bytes]),
     fc

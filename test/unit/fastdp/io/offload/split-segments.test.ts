@@ -1,4 +1,4 @@
-/** Cutting large frames and completing checksums. */
+/** Tests software segmentation of GSO frames and completion of partial checksums. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
@@ -32,7 +32,7 @@ function split(input: Uint8Array, wanted = Number.POSITIVE_INFINITY) {
   const view = new DataView(input.buffer, input.byteOffset, input.byteLength);
   const count = new FrameSplitter().split(input, view, input.length, (buffer, offset, bytes) => {
     const frame = buffer.slice(offset, offset + bytes);
-    // As whoever hands the frame to a router or device that cannot.
+    // Complete the checksum, as the data plane does for a peer or device without checksum offload.
     new OpenChecksum().complete(frame, 0, bytes);
     frames.push(frame);
     return frames.length < wanted;
@@ -42,7 +42,7 @@ function split(input: Uint8Array, wanted = Number.POSITIVE_INFINITY) {
 
 const plain: Vnet = { flags: 0, gsoType: 0, gsoSize: 0, start: 0, offset: 0 };
 
-test('the sum of words does not depend on alignment, length or step', () => {
+test('sumWords matches the reference checksum for any alignment and length', () => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.nat(9), (bytes, lead) => {
       const buffer = new Uint8Array(lead + bytes.length + 3).fill(0xee);
@@ -55,7 +55,7 @@ test('the sum of words does not depend on alignment, length or step', () => {
   assert.equal(sumWords(new DataView(full.buffer), 0, 65536), 0xffff);
 });
 
-test('a large frame becomes segments that are right in every field', () => {
+test('segments of a GSO frame have correct lengths, IDs, sequence numbers, flags and checksums', () => {
   const spec = fc.record({
     udp: fc.boolean(),
     ipv6: fc.boolean(),
@@ -88,7 +88,7 @@ test('a large frame becomes segments that are right in every field', () => {
         const flags = s.flags & (index === 0 ? 0xff : ~0x80) & (isLast ? 0xff : ~(0x01 | 0x08));
         const sequence = (s.sequence + done) >>> 0;
         const id = (0xfffe + index) & 0xffff;
-        // The same frame made from scratch, checksums included.
+        // Build the expected segment independently, including its checksums.
         const expected = ipFrame({ ...s, payload: part, sequence, flags, id });
         assert.deepEqual(frame, expected.bytes);
         assert.equal(transportChecksum(frame, ipAt, transportAt), 0);
@@ -98,7 +98,7 @@ test('a large frame becomes segments that are right in every field', () => {
     }),
     {
       numRuns: 100,
-      // One whose checksum comes out as zero.
+      // Regression case: the checksum of one segment computes to zero.
       examples: [
         [
           {
@@ -119,7 +119,7 @@ test('a large frame becomes segments that are right in every field', () => {
   );
 });
 
-test('an open checksum is completed, also that of UDP that comes out as zero', () => {
+test('completes a partial checksum and writes a zero UDP checksum as 0xffff', () => {
   const built = ipFrame({ payload: Uint8Array.of(1, 2, 3) });
   const right = built.bytes.slice();
   const view = new DataView(built.bytes.buffer);
@@ -127,25 +127,25 @@ test('an open checksum is completed, also that of UDP that comes out as zero', (
   const vnet = { ...plain, flags: 1, start: built.transportAt, offset: 16 };
   assert.deepEqual(split(withHeader(vnet, built.bytes)).frames, [right]);
 
-  // Eight bytes that sum up to ffff without the checksum field at +6.
+  // This UDP header sums to 0xffff, so its checksum (at offset 6) computes to zero.
   const udp = new Uint8Array(14 + 8);
   udp.set([0xff, 0xff], 14);
   const { frames } = split(withHeader({ ...plain, flags: 1, start: 14, offset: 6 }, udp));
   assert.deepEqual([...(frames[0] as Uint8Array).subarray(20, 22)], [0xff, 0xff]);
 });
 
-test('a plain frame passes as it is', () => {
+test('a frame without offload flags passes through the splitter unchanged', () => {
   const frame = Uint8Array.from({ length: 60 }, (_, i) => i);
   assert.deepEqual(split(withHeader(plain, frame)), { count: 1, frames: [frame] });
 });
 
-test('the rest of a large frame is left when it is not wanted', () => {
+test('segmentation stops when the callback returns false', () => {
   const built = ipFrame({ payload: new Uint8Array(5000) });
   const vnet = { flags: 1, gsoType: 1, gsoSize: 1000, start: built.transportAt, offset: 16 };
   assert.deepEqual(split(withHeader(vnet, built.bytes), 2).frames.length, 2);
 });
 
-test('descriptions that do not fit their frame give nothing and never throw', () => {
+test('rejects a virtio-net header that does not match its frame, without throwing', () => {
   const built = ipFrame({ payload: new Uint8Array(500) });
   const good = { flags: 1, gsoType: 1, gsoSize: 100, start: built.transportAt, offset: 16 };
   const bad: Vnet[] = [
