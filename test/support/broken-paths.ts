@@ -1,9 +1,9 @@
 /**
- * Every way in which a path can break, while frames flow: from the last frame to the next one it
- * takes two seconds at most. Hosts have both families; h3 and h4 can relay.
- *
+ * Breaks the path between two hosts in many different ways while traffic flows, and checks that
+ * traffic resumes within two seconds. All hosts are dual-stack, and h3 and h4 can act as relays.
  *   w1 ── [h1] ═══ switch ═══ [h2] ── w2
  *               [h3]   [h4]
+ * /
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
@@ -23,21 +23,21 @@ const HEAL_MS = 40_000;
 type Hosts = readonly [Host, Host, Host, Host];
 
 interface Fault {
-  /** What is broken already while the frames begin to flow. */
+  /** Applies a fault that is already present when traffic starts. */
   readonly before?: (hosts: Hosts) => void;
-  /** @param relay the host to which h1 gives the frames for h2 */
+  /** Injects the fault. `relay` is h1's next hop towards h2. */
   readonly begin?: (hosts: Hosts, relay: Host) => void;
-  /** Undoes what isn't a rule of the packet filter. */
+  /** Reverts any changes other than firewall rules, which are removed automatically. */
   readonly end?: (hosts: Hosts) => void;
-  /** The switch drops longer packets for h2, without ICMP. */
+  /** MTU of h2's switch port. The switch drops larger packets without sending ICMP. */
   readonly mtu?: number;
-  /** Of the pings' data. */
+  /** Ping payload size. */
   readonly bytes?: number;
-  /** The path is bad, not dead, so the hosts must go on using it. */
+  /** Whether the path is only degraded, so that the hosts must keep using it. */
   readonly stays?: boolean;
 }
 
-/** @param what of that which arrives at the host, e.g. `udp dport 6783`. */
+/** Drops incoming packets that match any of the nftables expressions, such as `udp dport 6783`. */
 function drop(host: Host, ...what: readonly string[]): void {
   host.lab.nft(
     host.netns,
@@ -53,13 +53,13 @@ function drop(host: Host, ...what: readonly string[]): void {
 const addressOf = ({ addresses }: Host, family: 4 | 6): string =>
   addresses.find((one) => one.includes(':') === (family === 6)) ?? '';
 
-/** What arrives from another host. */
+/** Returns an nftables expression that matches packets from the host. */
 const from = (host: Host, family: 4 | 6): string =>
   `${family === 4 ? 'ip' : 'ip6'} saddr ${addressOf(host, family)}`;
 const fromAll = (host: Host, what: string): string[] =>
   ([4, 6] as const).map((family) => `${from(host, family)} ${what}`);
 
-function part([h1, h2]: Hosts): void {
+function partition([h1, h2]: Hosts): void {
   h1.block(h2);
   h2.block(h1);
 }
@@ -74,7 +74,7 @@ const ip = (host: Host, ...commands: readonly string[]): void => host.lab.ip(hos
 const FAULTS: Readonly<Record<string, Fault>> = {
   'nothing from h1 arrives at h2': { begin: ([h1, h2]) => h2.block(h1) },
   'nothing from h2 arrives at h1': { begin: ([h1, h2]) => h1.block(h2) },
-  'nothing passes between them': { begin: part },
+  'nothing passes between them': { begin: partition },
   'IPv4 fails, one way': { begin: ([h1, h2]) => drop(h2, from(h1, 4)) },
   'IPv6 fails, both ways': {
     begin: ([h1, h2]) => {
@@ -96,7 +96,7 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   'long answers get lost': {
     bytes: 1_340,
     begin: ([h1, h2]) => {
-      // A virtual cable carries a group of datagrams as one long packet.
+      // // Disable GSO, because a veth pair carries a batch of datagrams as one large packet.
       ip(h2, 'link set eth0 gso_max_segs 1');
       drop(h1, ...fromAll(h2, 'meta l4proto udp meta length > 1400'));
     },
@@ -120,7 +120,7 @@ export interface Stage {
   readonly switchNetns: string;
 }
 
-/** @param relays the kind of h3 and h4 */
+/** Starts four hosts and two workloads. `relays` is the kind of router on h3 and h4. */
 export async function prepareHosts(lab: Lab, relays: RouterKind = ownRouter): Promise<Stage> {
   const kinds = [ownRouter, ownRouter, relays, relays];
   const { hosts: all, switchNetns } = switchedHosts(lab, 4, { kinds, underlay: 'both' });
@@ -129,14 +129,14 @@ export async function prepareHosts(lab: Lab, relays: RouterKind = ownRouter): Pr
     const peers = hosts.slice(0, index).map((other) => addressOf(other, 4));
     await host.startRouter({ password: PASSWORD, peers });
   }
-  await waitWhole(hosts);
+  await waitConnected(hosts);
   const workloads = await attachOneEach(hosts.slice(0, 2));
   const [w1, w2] = workloads as [Workload, Workload];
   await waitFor('answer', 10_000, () => w1.reaches(w2.address));
   return { hosts, workloads, switchNetns };
 }
 
-async function waitWhole(hosts: Hosts): Promise<void> {
+async function waitConnected(hosts: Hosts): Promise<void> {
   const [h1, h2] = hosts;
   for (const host of [h1, h2]) {
     for (const other of hosts) if (other !== host) await host.waitEstablished(other, HEAL_MS);
@@ -173,7 +173,7 @@ async function breakPath(
     setMtu(fault.mtu ?? MTU);
     await holdFor(BROKEN_MS);
     await waitFor('answers', MAX_PAUSE_MS, flows);
-    if (fault.stays) assert.equal(await timesHeld(h1), held, 'the path was left');
+    if (fault.stays) assert.equal(await timesHeld(h1), held, 'the router abandoned a usable path');
     return stream.longestPause(startedMs - 500).ms;
   } finally {
     stream.stop();
@@ -184,11 +184,13 @@ async function breakPath(
       host.lab.nft(host.netns, 'table inet broken {}\ndelete table inet broken');
       host.router?.kill('SIGCONT');
     }
-    await waitWhole(hosts);
+    await waitConnected(hosts);
   }
 }
 
-/** For `e2eOnOneStage`. Each prints its pause. */
+/**
+ * One subtest per fault, for `e2eWithSharedFixture`. Each reports how long traffic was interrupted.
+ */
 export const BROKEN_PATHS = Object.fromEntries(
   Object.entries(FAULTS).map(([name, fault], index) => [
     name,

@@ -1,4 +1,7 @@
-/** A process that hides its secrets, says so and waits to be looked at. */
+/**
+ * Child process for the `concealSecrets` tests. It hides its secrets, prints the result and waits
+ * to be inspected.
+ */
 import { concealSecrets } from '../../router/process/conceal-secrets.js';
 
 const given = concealSecrets('weaver');

@@ -1,4 +1,6 @@
-/** What end-to-end tests have in common: needs, a lab, logs on failure, a mesh to start from. */
+/**
+ * Shared setup for end-to-end tests: requirement checks, the lab, logs on failure and mesh startup.
+ */
 import { type TestContext, test } from 'node:test';
 import type { Host, RouterOptions } from './lab/host.js';
 import { Lab } from './lab/lab.js';
@@ -9,8 +11,8 @@ import { IN_KERNEL_VARIABLE } from './thoroughness.js';
 export const PASSWORD = 'a-password-of-the-tests-5e1d';
 
 /**
- * A test in namespaces. Skipped, with the reason in the output, where the machine lacks something.
- * @param tools programs it needs besides `ip`, `nft` and `ping`.
+ * Defines a test that runs in network namespaces. The test is skipped if a requirement is missing.
+ * @param tools Required binaries other than `ip`, `nft` and `ping`.
  */
 export function e2e(
   name: string,
@@ -26,8 +28,8 @@ export function e2e(
 }
 
 /**
- * Several tests on the same hosts, one after another, because starting those takes longer than most
- * tests. Each has to leave them as it found them.
+ * Runs several subtests in sequence on the same hosts, because setup takes longer than most tests.
+ * Each subtest must leave the hosts as it found them.
  */
 export function e2eOnOneStage<Stage>(
   name: string,
@@ -44,8 +46,8 @@ export function e2eOnOneStage<Stage>(
 }
 
 /**
- * The same test twice: with a password, so that all frames go through the routers, and without one,
- * so that the kernel forwards most of them.
+ * Runs a test twice: once with a password, so that the routers forward all frames, and once
+ * without, so that the kernel forwards most frames.
  */
 export function e2eOnBothPaths(
   name: string,
@@ -56,7 +58,7 @@ export function e2eOnBothPaths(
   e2eInKernel(name, tools, body);
 }
 
-/** Through the routers, or with `--in-kernel` through the kernel. */
+/** Runs a test on the userspace data path, or on the kernel data path if `--in-kernel` is set. */
 export function e2eOnEitherPath(
   name: string,
   tools: readonly string[],
@@ -78,7 +80,7 @@ function e2eInKernel(
   });
 }
 
-/** Starts a router on each host, each with all before it as targets, and waits for all pairs. */
+/** Starts a router on each host, with all earlier hosts as peers, and waits for a full mesh. */
 export async function startMesh(
   hosts: readonly Host[],
   options: Omit<RouterOptions, 'peers'> = {},
@@ -100,7 +102,7 @@ export async function waitFullMesh(hosts: readonly Host[], deadlineMs?: number):
   }
 }
 
-/** One workload on each host, 10.40.0.1, 10.40.0.2 … in the order of the hosts. */
+/** Attaches one workload to each host, with addresses 10.40.0.1, 10.40.0.2 and so on. */
 export async function attachOneEach(hosts: readonly Host[]): Promise<Workload[]> {
   const workloads: Workload[] = [];
   for (const [index, host] of hosts.entries()) {

@@ -1,7 +1,7 @@
 /**
- * Golden transcripts: everything that a part does in a story, a line each, compared with a file in
- * `test/golden/`. A change of behaviour shows as a difference that can be read and reviewed:
- * `UPDATE_GOLDEN=1 npm test -- unit --only golden` writes the files, `git diff test/golden` shows it.
+ * Compares a line-by-line transcript of a scenario with a golden file in `test/golden/`, so that
+ * behaviour changes show up as a reviewable diff. Run `UPDATE_GOLDEN=1 npm test -- unit --only
+ * golden` to regenerate the files.
  */
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
@@ -10,7 +10,7 @@ import { dirname, join } from 'node:path';
 import { toHex } from '../../core/bytes.js';
 import { projectRoot } from './vectors.js';
 
-/** Longer ones are shown by their length and a digest. */
+/** Byte strings longer than this are shown as a length and a digest. */
 const SHOWN_BYTES = 28;
 const CONTEXT_LINES = 4;
 
@@ -20,17 +20,20 @@ export function showBytes(bytes: Uint8Array): string {
   return `${bytes.length}:${digest}`;
 }
 
-/** In one line; big numbers as text. */
+/** Formats a value as single-line JSON, with bigints as strings. */
 export function showValue(value: unknown): string {
   return JSON.stringify(value, (_, part) => (typeof part === 'bigint' ? `${part}` : part));
 }
 
-/** A status, a line for each part of it. @param name of the host that says it. */
+/** Formats a status object as one line per field, each prefixed with the host's name. */
 export function showStatus(name: string, status: object): string[] {
   return Object.entries(status).map(([key, value]) => `${name} ${key} ${showValue(value)}`);
 }
 
-/** @param name of the file in `test/golden/`, without `.txt`. */
+/**
+ * Asserts that the transcript matches `test/golden/NAME.txt`, or rewrites that file if
+ * UPDATE_GOLDEN is set.
+ */
 export function assertGolden(name: string, transcript: readonly string[]): void {
   const lines = transcript.flatMap((text) => text.split('\n')).map((line) => line.trimEnd());
   const path = join(projectRoot, 'test/golden', `${name}.txt`);

@@ -1,4 +1,4 @@
-/** Sends one request to the handler of a server, over a real connection. */
+/** Sends a single HTTP request to a request handler over a real loopback connection. */
 import { createServer, type RequestListener, request } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { text } from 'node:stream/consumers';

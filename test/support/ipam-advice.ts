@@ -1,4 +1,4 @@
-/** What `weave ipam check` prints about an allocator of a simulation. */
+/** Formats a simulated allocator's findings as `weave ipam check` would print them. */
 import { aboutAddresses, inOneLine } from '../../api/findings.js';
 import type { IpamMachine } from '../../ipam/interfaces.js';
 

@@ -1,8 +1,10 @@
-/** Many routers on one machine, started one after the other, each knowing two that run already. */
+/**
+ * Starts many routers on one machine in sequence, giving each up to two running routers as peers.
+ */
 import type { Host, RouterOptions } from './lab/host.js';
 import { waitFor } from './wait.js';
 
-/** For each host; the machine has to do the work of all. */
+/** Timeout per host, because all routers share one machine's CPU. */
 const MS_PER_HOST = 2_000;
 
 export async function startOneByOne(
@@ -11,17 +13,17 @@ export async function startOneByOne(
 ): Promise<void> {
   for (const [index, host] of hosts.entries()) {
     if (host.router !== null) continue;
-    // Not the same two for all: these would have most connections.
+    // Vary the initial peers, so that connections don't concentrate on the same two hosts.
     const known = [hosts[index - 1], hosts[index >> 1]].filter((other) => other && other !== host);
     const peers = [...new Set(known.map((other) => (other as Host).address))];
     await host.startRouter({ ...optionsOf(host), peers });
   }
 }
 
-/** Until every router has a way for frames to every other one. */
+/** Waits until every router has a unicast route to every other router. */
 export async function waitOneMesh(hosts: readonly Host[]): Promise<void> {
   for (const host of hosts) {
-    await waitFor(`ways from ${host.label} to all`, hosts.length * MS_PER_HOST, async () => {
+    await waitFor(`full routing table on ${host.label}`, hosts.length * MS_PER_HOST, async () => {
       const { UnicastRoutes } = (await host.report()).Router;
       return (UnicastRoutes ?? []).length === hosts.length;
     });

@@ -1,11 +1,13 @@
-/** Database files recorded from the original; data/original-database.json says how. */
+/**
+ * Database files recorded from Weave Net 2. See data/original-database.json for how they were made.
+ */
 import { gunzipSync } from 'node:zlib';
 import { loadVectors } from './vectors.js';
 
 const files =
   loadVectors<Readonly<Record<'small' | 'grown' | 'wide', string>>>('original-database.json');
 
-/** @returns a copy of its own. */
+/** Returns a fresh copy of a recorded database file. */
 export function originalDatabase(which: keyof typeof files): Buffer {
   return gunzipSync(Buffer.from(files[which], 'base64'));
 }

@@ -1,18 +1,18 @@
 /**
- * A test file has a network of its own, without a way out. What must be downloaded is run in that
- * of this machine.
+ * Gives downloads access to the test machine's network. Test files otherwise run in an isolated
+ * network namespace.
  */
 
-/** The file descriptor of its namespace. */
+/** Environment variable that holds the file descriptor of the machine's network namespace. */
 const NETWORK_VARIABLE = 'WEAVE_TEST_OUTER_NETWORK';
-/** What `NODE_EXTRA_CA_CERTS` was. */
+/** Environment variable that preserves the value of `NODE_EXTRA_CA_CERTS`. */
 const CERTIFICATES_VARIABLE = 'WEAVE_TEST_OUTER_CA_CERTS';
 
 /**
- * For the runner. Node 20 reads the certificates that `NODE_EXTRA_CA_CERTS` names at each start,
- * which takes a quarter of a second of processor time, and the tests start hundreds of programs. So
- * only downloads get them.
- * @param network file descriptor that the test file inherits.
+ * Returns the environment in which the runner starts a test file. `NODE_EXTRA_CA_CERTS` is set
+ * aside for downloads only, because it adds 0.25 s of CPU time to every Node 20 start and tests
+ * start hundreds of processes.
+ * @param network File descriptor of the machine's network namespace, which the test file inherits.
  */
 export function withOuterNetwork(env: NodeJS.ProcessEnv, network: number): NodeJS.ProcessEnv {
   const { NODE_EXTRA_CA_CERTS: certificates, ...rest } = env;
@@ -20,7 +20,7 @@ export function withOuterNetwork(env: NodeJS.ProcessEnv, network: number): NodeJ
   return { ...rest, ...kept, [NETWORK_VARIABLE]: String(network) };
 }
 
-/** @returns the command that runs a program in the network of this machine. */
+/** Wraps a command so that it runs in the test machine's network namespace. */
 export function inOuterNetwork(argv: readonly string[]): string[] {
   const network = process.env[NETWORK_VARIABLE];
   const certificates = process.env[CERTIFICATES_VARIABLE];

@@ -1,6 +1,6 @@
 /**
- * What a host finds in the frames that it relays between two others. The network between the hosts
- * is trusted, so routers don't encrypt from neighbour to neighbour, and a capture shows all.
+ * Checks what a relay can read of the traffic that it forwards. The underlay is a trusted subnet,
+ * so there is no hop-by-hop encryption and a capture shows exactly what the relay sees.
  *
  *   w1 ── [h1] ── [h2: tcpdump] ── [h3] ── w3
  */
@@ -12,11 +12,14 @@ import type { Workload } from './lab/workload.js';
 import { waitFor } from './wait.js';
 
 export const TRUSTED = ['--trusted-subnets', '198.51.100.0/24'];
-/** What the workloads send all the time: `marker of two w`. */
+/** The ping payload pattern, which is `marker of two w` in hex. */
 const MARKER = '6d61726b6572206f662074776f2077';
 export const PINGS = 50;
 
-/** @returns how often the marker was in the frames that passed while all pings were answered. */
+/**
+ * Pings through the relay, asserts that no ping is lost, and returns how often the marker appears
+ * in the relay's capture.
+ */
 export async function countMarkers(relay: Host, from: Workload, to: Workload): Promise<number> {
   const file = join(relay.folder, 'relayed.pcap');
   const argv = ['tcpdump', '-U', '-p', '-i', 'eth0', '-w', file];
@@ -34,7 +37,7 @@ export async function countMarkers(relay: Host, from: Workload, to: Workload): P
   return captured.toString('hex').split(MARKER).length - 1;
 }
 
-/** Waits until both ends say the same of the relay, e.g. that it can't read what passes. */
+/** Waits until `weave trace` prints `text` on both endpoints. */
 export async function waitTrace(ends: readonly [Host, Host], text: string): Promise<void> {
   const [first, last] = ends;
   for (const host of ends) {

@@ -1,4 +1,4 @@
-/** A key that signs releases, in a keyring of its own. */
+/** Generates a release signing key in a temporary GnuPG keyring. */
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,7 +1,7 @@
 /**
- * A row for each remedy that Weave Net prints: how its fault is made to happen, or why it can't
- * be. The remedy is pasted as it is printed. Afterwards the fault is gone, and both hosts are as
- * well as before. Several pairs share the stories.
+ * Tests the fixes that Weave Net suggests. Each fix has either a scenario that causes the fault or
+ * a reason why it has none. The test runs the suggested commands exactly as printed, and checks
+ * that both hosts are healthy again. Scenarios are distributed across several host pairs.
  *
  *   host1 192.0.2.1 ──┐
  *   host2 192.0.2.2 ──┼── switch
@@ -20,39 +20,44 @@ import { waitFor } from './wait.js';
 
 const PAIRS = 2;
 const DEADLINE_MS = 15_000;
-/** Each look starts programs. */
-const LOOK_INTERVAL_MS = 1_000;
+/** Polling interval. It is long because each poll spawns processes. */
+const POLL_INTERVAL_MS = 1_000;
 
-interface Scene {
+interface HostPair {
   readonly here: WholeHost;
   readonly there: WholeHost;
   /** Address of `there`. */
   readonly target: string;
-  /** Of `here`. */
+  /** Nickname of `here`. */
   readonly nickname: string;
 }
 
-interface Story {
-  /** Before it, the two hosts are a network, and `here` calls `there`. */
-  readonly happen: (scene: Scene) => Promise<unknown>;
-  /** What `weave doctor` says of it, unless it is the sentence of the table. */
-  readonly told?: RegExp;
-  /** It is told to those who name the other host. */
-  readonly isAsked?: boolean;
-  /** Of a remedy for two cases, the second one applies. */
+interface Scenario {
+  /** Causes the fault. Beforehand, both hosts are healthy and `here` is connected to `there`. */
+  readonly inject: (hostPair: HostPair) => Promise<unknown>;
+  /** The expected `weave doctor` finding, if it differs from the text in the fault table. */
+  readonly expectedFinding?: RegExp;
+  /**
+   * Whether the finding only appears when `weave doctor` is given the other host as an argument.
+   */
+  readonly needsTarget?: boolean;
+  /** Whether to follow the second alternative of a fix that offers two. */
   readonly isOtherCase?: boolean;
-  /** Where the quoted commands are to be pasted. */
+  /** The host on which to run the suggested commands. */
   readonly on?: 'here' | 'there' | 'both';
-  /** What the remedy leaves to people: to choose a value, to stop a program that was named. */
-  readonly rest?: (scene: Scene, output: string) => Promise<unknown>;
-  /** What the story leaves, but the remedy doesn't need to be gone. */
-  readonly tidy?: (scene: Scene) => Promise<unknown>;
-  /** Whether it needs no new network. Such rows run in `e2e/`, and the others in `boot/`. */
+  /** Performs the manual steps of the fix, such as choosing a value or stopping a process. */
+  readonly rest?: (hostPair: HostPair, output: string) => Promise<unknown>;
+  /** Cleans up anything that the scenario leaves behind after the fix. */
+  readonly cleanUp?: (hostPair: HostPair) => Promise<unknown>;
+  /**
+   * Whether the scenario runs without recreating the network. Such scenarios run in `e2e/`, and the
+   * rest in `boot/`.
+   */
   readonly isCheap?: boolean;
 }
 
 const PASSWORD = '--password=the-network-of-this-test';
-const reset = async ({ here, there }: Scene, ...scripts: string[]): Promise<void> => {
+const reset = async ({ here, there }: HostPair, ...scripts: string[]): Promise<void> => {
   await Promise.all(
     [here, there].map((host, index) =>
       host.ok(`weave reset --force; rm -rf /etc/weave; ufw --force reset; nft flush ruleset
@@ -62,17 +67,20 @@ const reset = async ({ here, there }: Scene, ...scripts: string[]): Promise<void
     ),
   );
 };
-/** Both start anew with these options, and `here` calls. */
+/**
+ * Returns a step that resets both hosts and relaunches them with these options, with `here`
+ * dialling `there`.
+ */
 const relaunch =
   (ours: string, theirs: string, ...scripts: string[]) =>
-  async (scene: Scene): Promise<void> => {
-    await reset(scene, ...scripts);
-    await scene.there.ok(`weave launch ${theirs}`);
-    // Fails or warns if the other one refuses it.
-    await scene.here.type(`weave launch ${ours} ${scene.target}`);
+  async (hostPair: HostPair): Promise<void> => {
+    await reset(hostPair, ...scripts);
+    await hostPair.there.ok(`weave launch ${theirs}`);
+    // Ignore the exit code, because the launch may fail if the other host rejects the connection.
+    await hostPair.here.type(`weave launch ${ours} ${hostPair.target}`);
   };
 const together = relaunch(PASSWORD, PASSWORD);
-/** Another program, which answers once it is called. */
+/** Returns a shell command that starts an unrelated HTTP server and waits until it is listening. */
 const listen = (port: number, address = '0.0.0.0'): string =>
   `nohup node -e 'require("node:http").createServer((_, r) => r.end("x")).listen(${port}, "${address}")' \
     >/dev/null 2>&1 & echo $! >/run/other
@@ -83,18 +91,24 @@ const stopNamed = (output: string): string =>
   `kill ${/pid=(\d+)/.exec(output)?.[1]}; rm /run/other`;
 const ufw = (...opened: string[]): string =>
   `${opened.map((port) => `ufw allow ${port}; `).join('')}ufw --force enable`;
-/** Otherwise a host's own datagrams open its firewall for those of the other one. */
+/**
+ * Disables conntrack for the data port. Otherwise a host's outgoing datagrams would open its
+ * firewall to the peer.
+ */
 const STATELESS = `nft 'table ip stateless { chain pre {
   type filter hook prerouting priority -300; udp dport 6783 notrack; }; }'`;
-/** `there` has another program instead of a router. */
-const otherProgram: Story = {
-  happen: async (scene) => {
-    await reset(scene, '', listen(6783));
-    await scene.here.type(`weave launch ${PASSWORD} ${scene.target}`);
+/** Scenario in which an unrelated server listens on the router's port on `there`. */
+const otherProgram: Scenario = {
+  inject: async (hostPair) => {
+    await reset(hostPair, '', listen(6783));
+    await hostPair.here.type(`weave launch ${PASSWORD} ${hostPair.target}`);
   },
   on: 'there',
 };
-/** Of workloads. The kernel and others forget it when they judge where answers come from. */
+/**
+ * Routes workload traffic through a separate uplink with a policy rule, which reverse-path checks
+ * don't take into account.
+ */
 const ownUplink = `sysctl -w net.ipv4.ip_forward=1
   ip link add uplink type bridge; ip link set uplink up; ip address add 198.51.100.1/24 dev uplink
   ip neighbour add 198.51.100.9 lladdr 02:00:00:00:00:09 dev uplink nud permanent
@@ -105,43 +119,46 @@ const toService = /blocks connections from the overlay to TCP port 8000/;
 
 export type Remedy = FaultCode | AddressFaultCode | Opening | 'ip6tables' | 'no-such-host';
 
-/** The compiler wants a row for each; a string says why there is no story. */
-const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
+/**
+ * The scenario for each fix, or a string that explains why there is none. The type requires an
+ * entry for every fix.
+ */
+const REMEDIES: Readonly<Record<Remedy, Scenario | string>> = {
   'no-tun': 'the module belongs to the kernel of this machine',
-  'no-router': { happen: ({ here }) => here.ok('weave stop'), isCheap: true },
+  'no-router': { inject: ({ here }) => here.ok('weave stop'), isCheap: true },
   'port-taken': {
-    happen: ({ here }) => here.ok(`weave stop; ${listen(6783)}`),
+    inject: ({ here }) => here.ok(`weave stop; ${listen(6783)}`),
     rest: ({ here }, output) => here.ok(`${stopNamed(output)}; weave launch`),
   },
   'not-root': 'it needs no test: `sudo` is not ours',
   'forwarding-off': {
-    happen: ({ here, target }) =>
+    inject: ({ here, target }) =>
       here.ok(`ip route add default via ${target}; sysctl -w net.ipv4.ip_forward=0`),
-    tidy: ({ here }) => here.ok('ip route del default'),
+    cleanUp: ({ here }) => here.ok('ip route del default'),
     isCheap: true,
   },
   'names-silent': 'it only looks',
   'path-mtu': 'e2e/router/doctor pastes it',
   'tcp-econnrefused': {
-    happen: ({ there }) => there.ok(killRouter),
+    inject: ({ there }) => there.ok(killRouter),
     on: 'there',
   },
-  'tcp-etimedout': { happen: relaunch(PASSWORD, PASSWORD, '', ufw()), on: 'there' },
+  'tcp-etimedout': { inject: relaunch(PASSWORD, PASSWORD, '', ufw()), on: 'there' },
   'tcp-ehostunreach': {
-    happen: (scene) =>
-      relaunch(PASSWORD, PASSWORD, `ip route add unreachable ${scene.target}`)(scene),
+    inject: (hostPair) =>
+      relaunch(PASSWORD, PASSWORD, `ip route add unreachable ${hostPair.target}`)(hostPair),
     rest: ({ here, target }) => here.ok(`ip route del unreachable ${target}`),
   },
   'data-path-lost': {
-    happen: ({ here, target }) => here.ok(`ip route add unreachable ${target}`),
+    inject: ({ here, target }) => here.ok(`ip route add unreachable ${target}`),
     rest: ({ here, target }) => here.ok(`ip route del unreachable ${target}`),
     isCheap: true,
   },
-  unresolvable: { happen: relaunch(`${PASSWORD} no-such-host.invalid:7000`, PASSWORD) },
+  unresolvable: { inject: relaunch(`${PASSWORD} no-such-host.invalid:7000`, PASSWORD) },
   'no-such-host': {
-    happen: ({ here, target }) =>
+    inject: ({ here, target }) =>
       here.ok(`echo ${target} gone >> /etc/hosts; weave connect gone:7000`),
-    told: /no router is running there/,
+    expectedFinding: /no router is running there/,
     isOtherCase: true,
     isCheap: true,
   },
@@ -155,32 +172,33 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   'multicast-copies': 'it only looks',
   'other-program': {
     ...otherProgram,
-    isAsked: true,
+    needsTarget: true,
     rest: ({ there }, output) => there.ok(`${stopNamed(output)}; weave launch ${PASSWORD}`),
   },
   'not-connected': {
-    happen: async (scene) => {
-      await reset(scene);
-      // Or both would have the same address, and tell for minutes that one has changed.
-      await scene.here.ok(`weave launch ${PASSWORD} --no-expose`);
-      await scene.there.ok(`weave launch ${PASSWORD}`);
+    inject: async (hostPair) => {
+      await reset(hostPair);
+      // Without --no-expose, both hosts would get the same address and warn about the resulting
+      // change for minutes.
+      await hostPair.here.ok(`weave launch ${PASSWORD} --no-expose`);
+      await hostPair.there.ok(`weave launch ${PASSWORD}`);
     },
-    isAsked: true,
+    needsTarget: true,
   },
   namesake: 'minutes must pass; unit/api/host-health has the fault',
   'no-datagrams': {
-    happen: relaunch(PASSWORD, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
+    inject: relaunch(PASSWORD, PASSWORD, '', `${STATELESS}; ${ufw('6783/tcp')}`),
     on: 'both',
   },
   'addresses-first': 'it ends by itself; the remedy only looks',
-  'wrong-password': { happen: relaunch('--password=a-first-password', '--password=a-second-one') },
-  'password-only-theirs': { happen: relaunch('--password-file=', PASSWORD) },
-  'password-only-ours': { happen: relaunch(PASSWORD, '--password-file=') },
-  removed: { happen: ({ there, nickname }) => there.ok(`weave remove --yes ${nickname}`) },
+  'wrong-password': { inject: relaunch('--password=a-first-password', '--password=a-second-one') },
+  'password-only-theirs': { inject: relaunch('--password-file=', PASSWORD) },
+  'password-only-ours': { inject: relaunch(PASSWORD, '--password-file=') },
+  removed: { inject: ({ there, nickname }) => there.ok(`weave remove --yes ${nickname}`) },
   'new-password': {
-    happen: async (scene) => {
-      const { here, there, target } = scene;
-      await together(scene);
+    inject: async (hostPair) => {
+      const { here, there, target } = hostPair;
+      await together(hostPair);
       await here.ok('weave reset --force; rm -rf /etc/weave');
       await there.ok('weave password rotate --yes');
       await here.type(`weave launch ${PASSWORD} ${target}`);
@@ -190,11 +208,11 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   'original-over-ipv6': 'it takes a router of Weave Net 2',
   'name-collision': 'it takes a router of Weave Net 2',
   'no-common-cipher': {
-    happen: relaunch(`${PASSWORD} --cipher=nacl`, `${PASSWORD} --cipher=aes-256-gcm`),
+    inject: relaunch(`${PASSWORD} --cipher=nacl`, `${PASSWORD} --cipher=aes-256-gcm`),
     rest: together,
   },
   'version-mismatch': {
-    happen: relaunch(
+    inject: relaunch(
       `${PASSWORD} --min-protocol-version=3`,
       `${PASSWORD} --max-protocol-version=2`,
     ),
@@ -202,12 +220,12 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   },
   'connected-to-self': 'no fault for `weave doctor`: one list of peers may serve all hosts',
   'no-owners': {
-    happen: async (scene) => {
-      await reset(scene);
-      // The vote begins when the host asks for its own address.
-      await scene.here.ok(`weave launch ${PASSWORD} --ipalloc-init=consensus=3`);
+    inject: async (hostPair) => {
+      await reset(hostPair);
+      // IPAM consensus starts when the host requests its own address.
+      await hostPair.here.ok(`weave launch ${PASSWORD} --ipalloc-init=consensus=3`);
     },
-    told: /allocation range has not been divided among peers yet/,
+    expectedFinding: /allocation range has not been divided among peers yet/,
     rest: together,
   },
   'not-told': 'it takes an observer, which only clusters have',
@@ -216,45 +234,45 @@ const REMEDIES: Readonly<Record<Remedy, Story | string>> = {
   'none-free': 'it is for people who know their workloads',
   'range-disputed': 'it takes a router of Weave Net 2',
   'ranges-differ': {
-    happen: relaunch(`${PASSWORD} --ipalloc-range=10.50.0.0/16`, PASSWORD),
-    told: /unable to share the allocation range with/,
+    inject: relaunch(`${PASSWORD} --ipalloc-range=10.50.0.0/16`, PASSWORD),
+    expectedFinding: /unable to share the allocation range with/,
   },
   'used-twice': 'it takes a division; e2e/ipam/mesh has the fault',
   stranger: 'it is for people who know their workloads',
   'strict-routes': {
-    happen: ({ here }) => here.ok(`${ownUplink} sysctl -w net.ipv4.conf.all.rp_filter=1`),
-    told: /blocks .*strict reverse-path filter/,
-    tidy: ({ here }) => here.ok(noUplink),
+    inject: ({ here }) => here.ok(`${ownUplink} sysctl -w net.ipv4.conf.all.rp_filter=1`),
+    expectedFinding: /blocks .*strict reverse-path filter/,
+    cleanUp: ({ here }) => here.ok(noUplink),
     isCheap: true,
   },
   firewalld: 'it needs systemd; boot/manual pastes it',
   ufw: {
-    happen: ({ here }) => here.ok(`${listen(8000)} ${ufw('6783')}`),
-    told: toService,
-    tidy: ({ here }) => here.ok(`${stopOther} ufw --force reset`),
+    inject: ({ here }) => here.ok(`${listen(8000)} ${ufw('6783')}`),
+    expectedFinding: toService,
+    cleanUp: ({ here }) => here.ok(`${stopOther} ufw --force reset`),
     isCheap: true,
   },
   iptables: {
-    happen: ({ here }) =>
+    inject: ({ here }) =>
       here.ok(`${listen(8000)} iptables-nft -A INPUT -i weave -p tcp --dport 8000 -j DROP`),
-    told: toService,
-    tidy: ({ here }) => here.ok(`${stopOther} iptables-nft -F INPUT`),
+    expectedFinding: toService,
+    cleanUp: ({ here }) => here.ok(`${stopOther} iptables-nft -F INPUT`),
     isCheap: true,
   },
   ip6tables: {
-    happen: ({ here }) =>
+    inject: ({ here }) =>
       here.ok(`${listen(8000, '::')} ip6tables-nft -A INPUT -i weave -p tcp --dport 8000 -j DROP`),
-    told: /TCP port 8000 of this host over IPv6/,
-    tidy: ({ here }) => here.ok(`${stopOther} ip6tables-nft -F INPUT`),
+    expectedFinding: /TCP port 8000 of this host over IPv6/,
+    cleanUp: ({ here }) => here.ok(`${stopOther} ip6tables-nft -F INPUT`),
     isCheap: true,
   },
-  // There, no rule can name the interface to which a packet leads.
+  // In the prerouting hook, rules cannot match on the output interface.
   nft: {
-    happen: ({ here }) =>
+    inject: ({ here }) =>
       here.ok(`${ownUplink} nft 'table inet strict { chain pre {
         type filter hook prerouting priority 10; fib saddr . iif oif missing drop; }; }'`),
-    told: /blocks .*fib saddr/,
-    tidy: ({ here }) => here.ok(`nft delete table inet strict; ${noUplink}`),
+    expectedFinding: /blocks .*fib saddr/,
+    cleanUp: ({ here }) => here.ok(`nft delete table inet strict; ${noUplink}`),
     isCheap: true,
   },
 };
@@ -264,8 +282,8 @@ async function findingsOn(host: WholeHost, about = ''): Promise<readonly Finding
   return (JSON.parse(output) as { findings: Finding[] }).findings;
 }
 
-/** Nothing is wrong on either host, and they are connected. */
-async function isWell({ here, there }: Scene): Promise<boolean> {
+/** Returns true if both hosts are healthy and connected, and otherwise throws with the findings. */
+async function isHealthy({ here, there }: HostPair): Promise<boolean> {
   for (const host of [here, there]) {
     const findings = await findingsOn(host);
     const isConnected = findings.some(({ text }) => text.startsWith('1 of 1 other hosts'));
@@ -277,10 +295,10 @@ async function isWell({ here, there }: Scene): Promise<boolean> {
   return true;
 }
 
-/** Does what the remedy says. @returns what the commands print */
-async function paste(fix: string, scene: Scene, story: Story): Promise<string> {
-  const { here, there } = scene;
-  const { on = 'here', isOtherCase = false } = story;
+/** Runs the commands in a suggested fix and returns their output. */
+async function applyFix(fix: string, hostPair: HostPair, scenario: Scenario): Promise<string> {
+  const { here, there } = hostPair;
+  const { on = 'here', isOtherCase = false } = scenario;
   const join = /'(weave [^']+)' and the printed command on (th(?:is|e other)\b)?/.exec(fix);
   if (join !== null) {
     const [old, newcomer] = join[2] === undefined ? [here, there] : [there, here];
@@ -291,76 +309,88 @@ async function paste(fix: string, scene: Scene, story: Story): Promise<string> {
   const advice = fix.split('; if that host no longer exists')[isOtherCase ? 1 : 0] ?? '';
   const quoted = [...advice.matchAll(/(?<=^|[ (])'([^']+)'/g)].map(([, one]) => one as string);
   const isCommand = /^(weave|ip|ufw|nft|sysctl|ip6?tables) /.test(fix);
-  // Those with a word like HOST are for people.
+  // Skip commands that contain a placeholder such as HOST.
   const commands = isCommand ? [fix] : quoted.filter((one) => !/[A-Z]{4}/.test(one));
   let output = '';
-  for (const host of on === 'both' ? [here, there] : [scene[on]]) {
+  for (const host of on === 'both' ? [here, there] : [hostPair[on]]) {
     for (const command of commands) output += (await host.type(command)).output;
   }
   return output;
 }
 
-async function play(name: string, story: Story, scene: Scene): Promise<void> {
-  const { happen, told, isAsked = false, rest, tidy } = story;
-  await happen(scene);
-  const text = told ?? faultOf(name as FaultCode).text;
-  const isIt = (one: Finding): boolean =>
+async function runScenario(name: string, scenario: Scenario, hostPair: HostPair): Promise<void> {
+  const { inject, expectedFinding, needsTarget = false, rest, cleanUp } = scenario;
+  await inject(hostPair);
+  const text = expectedFinding ?? faultOf(name as FaultCode).text;
+  const isExpected = (one: Finding): boolean =>
     typeof text === 'string' ? one.text.includes(text) : text.test(one.text);
-  const look = () => findingsOn(scene.here, isAsked ? scene.target : '');
+  const poll = () => findingsOn(hostPair.here, needsTarget ? hostPair.target : '');
   const find = async (): Promise<Finding> => {
-    const findings = await look();
-    const found = findings.find(isIt);
+    const findings = await poll();
+    const found = findings.find(isExpected);
     if (found === undefined) throw new Error(JSON.stringify(findings));
     return found;
   };
-  const { state, fix } = await waitFor(`word on ${name}`, DEADLINE_MS, find, LOOK_INTERVAL_MS);
-  const output = await paste(fix ?? '', scene, story);
+  const { state, fix } = await waitFor(`finding for ${name}`, DEADLINE_MS, find, POLL_INTERVAL_MS);
+  const output = await applyFix(fix ?? '', hostPair, scenario);
   const isRepaired = async (): Promise<boolean> => {
-    // Of what is no fault, `isWell` says nothing.
-    if (state === 'ok' && (await look()).some(isIt)) throw new Error('it is still told');
-    return await isWell(scene);
+    // `isHealthy` ignores informational findings, so check separately that this one has gone.
+    if (state === 'ok' && (await poll()).some(isExpected))
+      throw new Error('weave doctor still reports the finding');
+    return await isHealthy(hostPair);
   };
-  await rest?.(scene, output);
-  await waitFor(`repair by ${fix}: ${output}`, DEADLINE_MS, isRepaired, LOOK_INTERVAL_MS);
-  await tidy?.(scene);
+  await rest?.(hostPair, output);
+  await waitFor(`repair by ${fix}: ${output}`, DEADLINE_MS, isRepaired, POLL_INTERVAL_MS);
+  await cleanUp?.(hostPair);
 }
 
 async function bootPair(hosts: readonly Host[], names: Readonly<Record<string, string>>) {
   const [here, there] = await Promise.all(hosts.map((host) => WholeHost.boot(host, names)));
   const [nickname, target] = [hosts[0]?.nickname, hosts[1]?.address];
-  return { here, there, nickname, target } as Scene;
+  return { here, there, nickname, target } as HostPair;
 }
 
-/** @param isCheap see `Story` */
+/** Defines the test that runs every scenario whose `isCheap` flag matches the argument. */
 export function playRemedies(isCheap: boolean): void {
-  e2e('what a remedy says repairs its fault', ['ufw', 'ss', 'iptables'], async (lab, t) => {
-    const { hosts } = switchedHosts(lab, 2 * PAIRS, {
-      network: { ...NEAR, ipv4: '192.0.2.' },
-      underlay: '4',
-    });
-    const names = Object.fromEntries(hosts.map(({ nickname, address }) => [nickname, address]));
-    const stories = Object.entries(REMEDIES).flatMap(([name, story]) =>
-      typeof story === 'string' || (story.isCheap ?? false) !== isCheap ? [] : [{ name, story }],
-    );
-    const perform = async (pair: readonly Host[], all: TestContext): Promise<void> => {
-      const scene = await bootPair(pair, names);
-      // Each story leaves a network that is well, unless it fails.
-      let isReady = false;
-      for (let next = stories.shift(); next !== undefined; next = stories.shift()) {
-        const { name, story } = next;
-        await all.test(name, async () => {
-          if (!isReady) {
-            await together(scene);
-            await waitFor('a sound network', DEADLINE_MS, () => isWell(scene), LOOK_INTERVAL_MS);
-          }
-          isReady = false;
-          await play(name, story, scene);
-          isReady = true;
-        });
-      }
-    };
-    await t.test('stories', { concurrency: PAIRS }, async (all) => {
-      await Promise.all([hosts.slice(0, 2), hosts.slice(2)].map((pair) => perform(pair, all)));
-    });
-  });
+  e2e(
+    'running the fix that weave doctor suggests resolves the fault',
+    ['ufw', 'ss', 'iptables'],
+    async (lab, t) => {
+      const { hosts } = switchedHosts(lab, 2 * PAIRS, {
+        network: { ...NEAR, ipv4: '192.0.2.' },
+        underlay: '4',
+      });
+      const names = Object.fromEntries(hosts.map(({ nickname, address }) => [nickname, address]));
+      const scenarios = Object.entries(REMEDIES).flatMap(([name, scenario]) =>
+        typeof scenario === 'string' || (scenario.isCheap ?? false) !== isCheap
+          ? []
+          : [{ name, scenario }],
+      );
+      const perform = async (pair: readonly Host[], all: TestContext): Promise<void> => {
+        const hostPair = await bootPair(pair, names);
+        // A scenario that passes leaves the network healthy, so only relaunch after a failure.
+        let isReady = false;
+        for (let next = scenarios.shift(); next !== undefined; next = scenarios.shift()) {
+          const { name, scenario } = next;
+          await all.test(name, async () => {
+            if (!isReady) {
+              await together(hostPair);
+              await waitFor(
+                'healthy network',
+                DEADLINE_MS,
+                () => isHealthy(hostPair),
+                POLL_INTERVAL_MS,
+              );
+            }
+            isReady = false;
+            await runScenario(name, scenario, hostPair);
+            isReady = true;
+          });
+        }
+      };
+      await t.test('fault scenarios', { concurrency: PAIRS }, async (all) => {
+        await Promise.all([hosts.slice(0, 2), hosts.slice(2)].map((pair) => perform(pair, all)));
+      });
+    },
+  );
 }

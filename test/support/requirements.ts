@@ -65,7 +65,7 @@ export function requireNetns(t: TestContext): boolean {
   return netnsWorks;
 }
 
-/** The kernel has IPv6. @param family of the addresses that the test uses */
+/** Requires IPv6 support in the kernel, unless `family` is 4. */
 export function requireIpv6(t: TestContext, family: Family = 6): boolean {
   if (family === 4 || existsSync('/proc/net/if_inet6')) return true;
   t.skip('needs IPv6');
@@ -91,7 +91,7 @@ export function requireAegis(t: Skippable): boolean {
 
 let bpfRefusal: string | null | undefined;
 
-/** eBPF may be used by this process. */
+/** Requires permission to use eBPF. */
 export function requireBpf(t: TestContext): boolean {
   if (!requireNetns(t)) return false;
   if (bpfRefusal === undefined) {

@@ -1,26 +1,25 @@
-/** Runs programs for end-to-end tests and benchmarks: output collected, time limited. */
+/** Runs commands for end-to-end tests and benchmarks, with captured output and a timeout. */
 import { execFile, spawnSync } from 'node:child_process';
 import { patient } from './wait.js';
 
-/** No helper program of a test runs longer, unless its caller says so. */
 const DEFAULT_TIMEOUT_MS = 60_000;
 const MAX_OUTPUT_BYTES = 16 * 1024 * 1024;
 
 export interface RunResult {
-  /** null: killed by a signal or by the time limit. */
+  /** The exit code, or null if the process was killed by a signal or timed out. */
   readonly code: number | null;
   readonly stdout: string;
   readonly stderr: string;
 }
 
 export interface RunOptions {
-  /** A busy machine gets more. */
+  /** Timeout on an idle machine. It is scaled up under load. */
   readonly timeoutMs?: number;
   readonly env?: Readonly<Record<string, string>>;
   readonly input?: string;
 }
 
-/** Runs a program to its end. A failing program is a result, not an exception. */
+/** Runs a command and waits for it to exit. A non-zero exit code is returned, not thrown. */
 export function run(argv: readonly string[], options: RunOptions = {}): Promise<RunResult> {
   const [program, ...args] = argv as [string, ...string[]];
   const { timeoutMs = DEFAULT_TIMEOUT_MS, env = {}, input } = options;
@@ -41,7 +40,7 @@ export function run(argv: readonly string[], options: RunOptions = {}): Promise<
   });
 }
 
-/** Runs a program that must succeed. @throws Error with its command line and its output. */
+/** Runs a command and returns its stdout. Throws with the command line and output if it fails. */
 export async function runOk(argv: readonly string[], options: RunOptions = {}): Promise<string> {
   const result = await run(argv, options);
   if (result.code !== 0) {
@@ -52,7 +51,7 @@ export async function runOk(argv: readonly string[], options: RunOptions = {}): 
   return result.stdout;
 }
 
-/** Set-up commands, one after the other without giving way to timers. @throws like `runOk`. */
+/** Runs a setup command synchronously and returns its stdout. Throws if it fails. */
 export function runSync(argv: readonly string[], input = ''): string {
   const [program, ...args] = argv as [string, ...string[]];
   const result = spawnSync(program, args, {

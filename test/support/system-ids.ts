@@ -1,4 +1,4 @@
-/** The identities of a machine, from text. */
+/** Builds a host's `SystemIds` from strings. */
 import { utf8 } from '../../core/bytes.js';
 import type { SystemIds } from '../../router/peers/derive-peer-name.js';
 

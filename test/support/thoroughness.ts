@@ -1,15 +1,15 @@
-/** Set for tests of traffic that shall take the path through the kernel. */
+/** Environment variable that makes traffic tests use the kernel data path. */
 export const IN_KERNEL_VARIABLE = 'WEAVE_TEST_IN_KERNEL';
 
 /**
- * Sets the length of random searches. By default a share of each search runs, with the same seeds
- * every time. The option `--thorough` runs all of it.
+ * Controls the size of randomised tests. By default they run a fixed subset of seeds, and
+ * `--thorough` runs them all.
  */
 
-/** The runner sets it for all test files. */
+/** Environment variable through which the runner passes `--thorough` to the test files. */
 export const THOROUGH_VARIABLE = 'WEAVE_TEST_THOROUGH';
 
-/** @returns how many seeds or inputs to try. */
+/** Returns the number of seeds or inputs to try, depending on `--thorough`. */
 export function searchSize(usual: number, thorough: number): number {
   return process.env[THOROUGH_VARIABLE] === undefined ? usual : thorough;
 }

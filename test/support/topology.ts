@@ -1,9 +1,9 @@
-/** Topology entries for tests: from golden data, from short notations, and back. */
+/** Builds and compares topology entries in tests. */
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { PeerEntry, PeerLink } from '../../mesh/topology/peer-entry.js';
 
-/** A peer as the golden files describe it. */
+/** A peer as described in the test vectors. */
 export interface VectorPeer {
   readonly name: string;
   readonly nickname: string;
@@ -59,7 +59,10 @@ export function linkMap(links: readonly PeerLink[]): ReadonlyMap<PeerName, PeerL
   return new Map(links.map((item) => [item.remotePeer, item]));
 }
 
-/** Plain data, independent of the order of peers and connections. */
+/**
+ * Converts peers to plain, sorted data, so that comparisons ignore the order of peers and
+ * connections.
+ */
 export function comparable(peers: Iterable<PeerEntry>): unknown[] {
   return [...peers]
     .map(({ name, nickname, uid, version, shortId, connections }) => {
@@ -69,7 +72,7 @@ export function comparable(peers: Iterable<PeerEntry>): unknown[] {
     .sort((a, b) => a.name - b.name);
 }
 
-/** A small generator that repeats from its seed (mulberry32). */
+/** Returns a deterministic PRNG (mulberry32) for the seed. */
 export function seededRandom(seed: number): Random {
   let state = seed >>> 0;
   const next = (): number => {

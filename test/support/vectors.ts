@@ -1,9 +1,9 @@
-/** Reads the golden data recorded from the original router, see test/vectors/README.md. */
+/** Loads the test vectors recorded from Weave Net 2. See test/vectors/README.md. */
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
-/** The checkout's root, from wherever the compiled file lies (dist/test/support). */
+/** The repository root, found by searching upwards from the compiled file. */
 export const projectRoot = findRoot(dirname(fileURLToPath(import.meta.url)));
 
 function findRoot(from: string): string {
@@ -13,7 +13,7 @@ function findRoot(from: string): string {
   return findRoot(parent);
 }
 
-/** @returns the parsed JSON file. The caller states its shape. */
+/** Parses a JSON test vector file. The result is cast to `T` without validation. */
 export function loadVectors<T>(file: string): T {
   return JSON.parse(readFileSync(join(projectRoot, 'test/vectors/data', file), 'utf8')) as T;
 }

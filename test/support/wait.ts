@@ -1,35 +1,37 @@
-/** Waiting in end-to-end tests: for a condition with a deadline, or for a stated time. */
+/** Polling and timeout helpers for end-to-end tests. */
 import { availableParallelism, loadavg } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorText } from '../../core/errors.js';
 
 const POLL_INTERVAL_MS = 50;
 const MAX_INTERVAL_MS = 1000;
-/** For measuring how long something takes. */
+/** Polling interval for tests that measure elapsed time. */
 export const FINE_INTERVAL_MS = 5;
 
-/** A deadline says what is usual on a quiet machine; waiting longer costs nothing. */
-const PATIENCE = 4;
-/** More would hide a fault until the file's own time limit. */
+/** Safety factor for deadlines, which state the typical duration on an idle machine. */
+const TIMEOUT_FACTOR = 4;
+/**
+ * Upper limit on the load factor. A higher limit would hide failures until the test file times out.
+ */
 const MAX_LOAD = 5;
 
 /**
- * @returns how long something may take here that is promised to take `ms` on a quiet machine; in
- * whole milliseconds, as Node's `timeout` options demand.
+ * Scales a duration by the current load per CPU. The result is in whole milliseconds, as Node's
+ * `timeout` options require.
  */
 export function underLoad(ms: number): number {
   const load = (loadavg()[0] ?? 0) / availableParallelism();
   return Math.ceil(ms * Math.min(Math.max(load, 1), MAX_LOAD));
 }
 
-/** @returns how long to wait for what usually takes `ms`, before giving up. */
-export const patient = (ms: number): number => PATIENCE * underLoad(ms);
+/** Returns a generous, load-adjusted timeout for an operation that normally takes `ms`. */
+export const patient = (ms: number): number => TIMEOUT_FACTOR * underLoad(ms);
 
 /**
- * Asks `probe` until it gives something other than null, undefined and false. Who promises that
- * something is fast measures the time, and compares it with `underLoad`.
- * @param deadlineMs on a quiet machine; see `patient`.
- * @throws Error naming `what`, the time, and what the last probe said or threw.
+ * Polls `probe` until it returns something other than null, undefined or false. The deadline is
+ * generous, so tests of speed should measure the time and compare it with `underLoad`.
+ * @param deadlineMs Typical upper bound on an idle machine, which is scaled up to get the timeout.
+ * @throws {Error} On timeout, with `what`, the elapsed time and the probe's last error.
  */
 export async function waitFor<T>(
   what: string,
@@ -46,7 +48,7 @@ export async function waitFor<T>(
     } catch (error) {
       last = errorText(error);
     }
-    // What has taken long is asked less often: many probes start a program.
+    // Back off as the wait grows, because many probes spawn a process.
     const waitedMs = performance.now() - startedMs;
     await delay(Math.min(Math.max(intervalMs, waitedMs / 20), MAX_INTERVAL_MS));
   }
@@ -54,7 +56,7 @@ export async function waitFor<T>(
   throw new Error(`no ${what} within ${seconds} s; last error: ${last}`);
 }
 
-/** Lets real time pass because the scenario itself has a length, e.g. a partition of a minute. */
+/** Sleeps for a duration that is part of the scenario, such as a one-minute partition. */
 export async function holdFor(ms: number): Promise<void> {
   await delay(ms);
 }

@@ -1,5 +1,5 @@
 /**
- * Debian's Chromium without a window, driven over a pipe by the protocol of its developer tools.
+ * Drives headless Chromium over a pipe, using the Chrome DevTools Protocol.
  * Source: https://chromedevtools.github.io/devtools-protocol/
  */
 
@@ -12,7 +12,7 @@ import type { TestContext } from 'node:test';
 import { assertDeclared } from '../../runner/declarations.js';
 import { waitFor } from '../wait.js';
 
-const ANSWER_MS = 60_000;
+const REPLY_TIMEOUT_MS = 60_000;
 
 interface Reply {
   readonly id?: number;
@@ -22,7 +22,7 @@ interface Reply {
   readonly error?: { readonly message: string };
 }
 
-/** @returns the program, or null after the test was skipped for the lack of one. */
+/** Returns the name of an installed browser. Skips the test and returns null if there is none. */
 export function requireBrowser(t: TestContext): string | null {
   assertDeclared('chromium');
   const found = ['chromium', 'chromium-browser', 'google-chrome'].find(
@@ -39,7 +39,7 @@ export interface View {
 }
 
 export class Browser {
-  /** What the page has written to its console, and what its policy has refused. */
+  /** Uncaught exceptions and browser log entries, including Content Security Policy violations. */
   readonly health: string[] = [];
   readonly #process: ChildProcess;
   readonly #waiting = new Map<number, (reply: Reply) => void>();
@@ -60,7 +60,9 @@ export class Browser {
     });
   }
 
-  /** @param netns network namespace that the page is opened in; null: this one. */
+  /**
+   * Opens the URL in a new browser, in the given network namespace or, if null, the current one.
+   */
   static async open(
     t: TestContext,
     program: string,
@@ -90,7 +92,7 @@ export class Browser {
     return browser;
   }
 
-  /** @returns the value of an expression in the page. */
+  /** Evaluates a JavaScript expression in the page and returns its value. */
   async evaluate<T>(expression: string): Promise<T> {
     const reply = await this.#call('Runtime.evaluate', { expression, returnByValue: true });
     const { value } = reply['result'] as { value: T };
@@ -102,7 +104,7 @@ export class Browser {
   }
 
   async press(key: string): Promise<void> {
-    // Without a text, Enter presses no button.
+    // Enter only activates a button if the key event includes text.
     const typed = key === 'Enter' ? '\r' : key.length === 1 ? key : null;
     const text = typed === null ? {} : { text: typed };
     await this.#call('Input.dispatchKeyEvent', { type: 'keyDown', key, ...text });
@@ -116,7 +118,10 @@ export class Browser {
     await this.#call('Emulation.setEmulatedMedia', { features });
   }
 
-  /** @param path ends with the format: `png`, or `webp`, which takes a third of it. */
+  /**
+   * Saves a screenshot. The file extension selects the format: `png`, or `webp` for a third of the
+   * size.
+   */
   async screenshot(path: string): Promise<void> {
     const format = extname(path).slice(1);
     const { data } = await this.#call('Page.captureScreenshot', { format, quality: 85 });
@@ -130,14 +135,14 @@ export class Browser {
     try {
       rmSync(this.#profile, { recursive: true, force: true, maxRetries: 10 });
     } catch {
-      // Processes of the browser still write into it. The runner removes it with the test's files.
+      // Browser subprocesses may still be writing to the profile. The test runner removes it later.
     }
   }
 
   #handle({ id, method, params, ...reply }: Reply): void {
     if (id !== undefined) this.#waiting.get(id)?.(reply);
-    const isComplaint = method === 'Runtime.exceptionThrown' || method === 'Log.entryAdded';
-    if (isComplaint) this.health.push(JSON.stringify(params));
+    const isError = method === 'Runtime.exceptionThrown' || method === 'Log.entryAdded';
+    if (isError) this.health.push(JSON.stringify(params));
   }
 
   #call(
@@ -147,7 +152,7 @@ export class Browser {
     const id = this.#next++;
     const session = this.#session === null ? {} : { sessionId: this.#session };
     return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => reject(new Error(`${method}: no answer`)), ANSWER_MS);
+      const timer = setTimeout(() => reject(new Error(`${method}: no answer`)), REPLY_TIMEOUT_MS);
       this.#waiting.set(id, ({ result = {}, error }) => {
         clearTimeout(timer);
         this.#waiting.delete(id);

@@ -1,4 +1,4 @@
-/** The report of a router in a network of any size, all of whose hosts are connected. */
+/** Generates a synthetic router report and history for a fully meshed network of any size. */
 import type { Level } from '../../../api/host-health.js';
 import { type HostHistory, type NetworkPast, ROUND_TRIP } from '../../../api/overview.js';
 import type { Report } from '../../../api/report.js';
@@ -7,21 +7,26 @@ import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { RecordedHistory } from '../../../dashboard/routes.js';
 import { emptyReport } from '../fakes/reporter.js';
 
-/** What is wrong, by the place of the hosts. */
+/** Faults to simulate. Each value is a host index. */
 export interface Faults {
-  /** No router runs there any more. */
+  /** Host whose router has stopped. */
   readonly stopped?: number;
-  /** 12 % of the packets to it get lost. */
+  /** Host with 12% packet loss. */
   readonly lossy?: number;
-  /** It takes 180 ms longer from everywhere, which is no fault yet, and has an older version. */
+  /**
+   * Host that runs an older version and has 180 ms of extra latency, which is below the warning
+   * threshold.
+   */
   readonly slow?: number;
-  /** The first host can't connect to it, and others relay. */
+  /** Host that the first host can only reach through a relay. */
   readonly relayed?: number;
-  /** Between these, only the first has heard the other. */
+  /** Pair of hosts whose connection is reported only by the first of the two. */
   readonly oneWay?: readonly [number, number];
 }
 
-/** What the router remembers of it: one host was away for a minute half an hour ago. */
+/**
+ * Generates an hour of history, in which one host was unreachable for a minute half an hour ago.
+ */
 export function madeUpPast(count: number, faults: Faults, nowSeconds: number): RecordedHistory {
   const minutes = Array.from({ length: 60 }, (_, at) => at);
   const away = count - 1 - (count >> 2);
@@ -35,9 +40,7 @@ export function madeUpPast(count: number, faults: Faults, nowSeconds: number): R
         if (isFaulty(at)) return 'fault';
         return host === faults.lossy && at > 48 ? 'warning' : 'ok';
       }),
-      milliseconds: minutes.map((at) =>
-        isFaulty(at) ? null : between(0, host, faults) * wave(at),
-      ),
+      milliseconds: minutes.map((at) => (isFaulty(at) ? null : rttMs(0, host, faults) * wave(at))),
       lossPercent: minutes.map((at) => (host === faults.lossy && at > 48 ? 12 : 0)),
       bytes: minutes.map((at) => (isFaulty(at) ? 0 : 10 ** (4 + (host % 4)) * wave(at))),
     };
@@ -64,23 +67,23 @@ export function madeUpPast(count: number, faults: Faults, nowSeconds: number): R
   };
 }
 
-/** Milliseconds, among five sites. */
-function between(a: number, b: number, { slow }: Faults): number {
+/** Returns the RTT in milliseconds between two hosts, which are spread over five sites. */
+function rttMs(a: number, b: number, { slow }: Faults): number {
   const far = Math.abs((a % SITES.length) - (b % SITES.length));
   return 0.2 + (((a + b) * 7) % 17) / 40 + 11 * far + (a === slow || b === slow ? 180 : 0);
 }
 
 function madeUpRoundTrips(count: number, faults: Faults): NetworkPast['roundTrips'] {
   const all = Array.from({ length: count }, (_, at) => at).filter((at) => at !== faults.stopped);
-  const pageOf = (from: number): string => {
+  const encodeRecord = (from: number): string => {
     const writer = new ByteWriter();
     for (const to of all.filter((one) => one !== from)) {
-      const factor = between(from, to, faults) / ROUND_TRIP.leastMs;
+      const factor = rttMs(from, to, faults) / ROUND_TRIP.leastMs;
       writer.u48be(FIRST_NAME + to).u8(Math.round(Math.log(factor) / Math.log(ROUND_TRIP.step)));
     }
     return Buffer.from(writer.finish()).toString('base64');
   };
-  return Object.fromEntries(all.slice(1).map((from) => [nameOf(from), pageOf(from)]));
+  return Object.fromEntries(all.slice(1).map((from) => [nameOf(from), encodeRecord(from)]));
 }
 
 const FIRST_NAME = 0x7a00_0000_0001;
@@ -93,7 +96,9 @@ const addressOf = (index: number): string => `192.0.${2 + (index >> 8)}.${(index
 const overlayOf = (index: number, part: number): string =>
   `10.${32 + part}.${index >> 8}.${(index + 1) & 255}`;
 
-/** @param seconds since the router began to count traffic */
+/**
+ * Generates the first host's report. `seconds` is how long its traffic counters have been running.
+ */
 export function madeUpNetwork(count: number, faults: Faults = {}, seconds = 0): Report {
   const { stopped = -1, lossy = -1, relayed = -1, oneWay: [from, to] = [-1, -1] } = faults;
   const base = emptyReport();
@@ -125,7 +130,7 @@ export function madeUpNetwork(count: number, faults: Faults = {}, seconds = 0): 
     Peer: nameOf(index),
     ErrorCode: index === stopped ? 'tcp-econnrefused' : null,
     RoundTrip: {
-      Milliseconds: between(0, index, faults),
+      Milliseconds: rttMs(0, index, faults),
       LossPercent: index === lossy ? 12 : 0,
       Probes: 150,
       TotalProbes: 150,

@@ -1,4 +1,4 @@
-/** Keys, certificates and kubeconfigs of a cluster, in one folder, made with openssl. */
+/** Generates the keys, certificates and kubeconfigs of a test cluster with openssl. */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { formatEndpoint, type Ip } from '../../../core/ip.js';
@@ -6,16 +6,16 @@ import { runSync } from '../shell.js';
 
 export interface CertificateOptions {
   readonly folder: string;
-  /** Addresses of the API server; clients call the first. */
+  /** Addresses of the API server. Clients connect to the first one. */
   readonly server: readonly Ip[];
-  /** Those of its service. */
+  /** Cluster IPs of the `kubernetes` Service. */
   readonly service: readonly Ip[];
   readonly nodes: readonly { readonly name: string; readonly addresses: readonly Ip[] }[];
 }
 
 export const NEW_KEY = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes'];
 
-/** `NAME.crt` and `NAME.key` for each, `NAME.conf` for each client of the API server. */
+/** Writes `NAME.crt` and `NAME.key` for each component, and `NAME.conf` for each API client. */
 export function makeCertificates(options: CertificateOptions): void {
   const { folder, server, service, nodes } = options;
   const file = (name: string): string => join(folder, name);

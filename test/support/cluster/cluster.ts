@@ -1,8 +1,8 @@
 /**
- * A real cluster of Kubernetes on this machine, without a network outside: control plane, nodes,
- * and the product installed by its own manifests.
+ * Runs a real Kubernetes cluster on the test machine, without external network access. Weave Net is
+ * installed from its own manifests.
  *
- *   control plane 198.51.100.100 ── br0 ┬─ node-1 198.51.100.1    and, or instead,
+ *   control plane 198.51.100.100 ── br0 ┬─ node-1 198.51.100.1    and/or
  *                                       └─ node-2 198.51.100.2 …  2001:db8:51::/64
  */
 import { cpSync, mkdirSync, readFileSync, renameSync, rmSync } from 'node:fs';
@@ -20,27 +20,27 @@ import { findProgram, type Programs, searchPath } from './programs.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
 export const CHART = join(projectRoot, 'deploy/kubernetes/chart');
-const STORE = 'http://127.0.0.1:2379';
+const ETCD_URL = 'http://127.0.0.1:2379';
 const START_LIMIT_MS = 120_000;
 
 export interface ClusterOptions {
-  /** 0: only the control plane, which starts within seconds. */
+  /** Number of nodes. With 0, only the control plane runs, which starts within seconds. */
   readonly nodes: number;
-  /** Of hosts, pods and services; the main one first. Default: IPv4. */
+  /** IP families of hosts, pods and Services, primary family first. Defaults to IPv4. */
   readonly families?: readonly Family[];
-  /** Names of nodes whose kube-proxy makes rules in nftables; the others': in iptables. */
+  /** Names of nodes that run kube-proxy in nftables mode. The rest use iptables mode. */
   readonly nftables?: readonly string[];
   /** Names of nodes without any CNI plugin. */
   readonly bare?: readonly string[];
-  /** Further ones for all nodes. @returns paths of their archives. */
+  /** Builds additional images to load on every node, and returns the archive paths. */
   readonly images?: (folder: string) => readonly string[];
-  /** Names of nodes whose container runtime doesn't tell when pods start. */
+  /** Names of nodes with NRI disabled, so that the container runtime does not report pod starts. */
   readonly silent?: readonly string[];
-  /** The routers' state is on small disks of its own, which a test can fill. */
+  /** Whether router state is kept on a small tmpfs that a test can fill up. */
   readonly smallDisks?: boolean;
 }
 
-/** As `kubectl get pod -o json` has it, as far as tests look. */
+/** The fields of `kubectl get pod -o json` that the tests use. */
 export interface PodView {
   readonly metadata: { readonly name: string; readonly deletionTimestamp?: string };
   readonly spec: { readonly nodeName?: string; readonly hostNetwork?: boolean };
@@ -65,15 +65,15 @@ export const isReady = ({ status, metadata }: PodView): boolean =>
   metadata.deletionTimestamp === undefined &&
   (status.conditions ?? []).some(({ type, status: now }) => type === 'Ready' && now === 'True');
 
-/** Each question costs a tenth of a second of processor time. */
+/** Polling interval for kubectl. Each invocation costs about 0.1 s of CPU time. */
 export const KUBECTL_INTERVAL_MS = 500;
-/** Longer than a router takes to start on a busy machine. */
+/** Timeout of each `kubectl rollout status` call. It exceeds a router's startup time under load. */
 const ROLLOUT_PAUSE_MS = 30_000;
 
 export class Cluster {
   readonly nodes: readonly ClusterNode[];
   readonly networks: readonly ClusterNetwork[];
-  /** Of the control plane, which is outside of the cluster: one for each family. */
+  /** Addresses of the control plane host, one per IP family. That host is not a cluster node. */
   readonly addresses: readonly Ip[];
   readonly #lab: Lab;
   readonly #programs: Programs;
@@ -128,12 +128,12 @@ export class Cluster {
     );
   }
 
-  /** Of the control plane, in the cluster's main family. */
+  /** The control plane's address in the cluster's primary IP family. */
   get address(): Ip {
     return this.addresses[0] as Ip;
   }
 
-  /** Everything but a network for pods. */
+  /** Starts the control plane and the nodes, without installing a pod network. */
   static async start(lab: Lab, programs: Programs, options: ClusterOptions): Promise<Cluster> {
     const cluster = new Cluster(lab, programs, options);
     await cluster.#startControlPlane();
@@ -145,18 +145,18 @@ export class Cluster {
     return cluster;
   }
 
-  /** Of an administrator. */
+  /** Path of the administrator's kubeconfig. */
   get kubeconfig(): string {
     return join(this.#keys, 'admin.conf');
   }
 
-  /** In the control plane's namespace, which is outside of the cluster. */
+  /** Runs a command in the control plane's network namespace, outside the cluster. */
   run(argv: readonly string[], options: Omit<RunOptions, 'env'> = {}): Promise<RunResult> {
     const env = { PATH: searchPath(), KUBECONFIG: this.kubeconfig };
     return run(['ip', 'netns', 'exec', this.#netns, ...argv], { ...options, env });
   }
 
-  /** Another machine beside the nodes. @returns its network namespace. */
+  /** Adds a non-cluster host to the nodes' LAN and returns its network namespace. */
   addMachine(name: string, address: string): string {
     const netns = this.#lab.addNetns(name);
     this.#lab.cable({ netns: this.#netns, device: name }, { netns, device: 'eth0' }, 1500);
@@ -168,7 +168,7 @@ export class Cluster {
     return netns;
   }
 
-  /** Starts a program outside of the cluster, at its gateway. */
+  /** Starts a background process on the control plane host, which is also the nodes' gateway. */
   start(argv: readonly string[], label: string): BackgroundProcess {
     return this.#lab.start(this.#netns, argv, { label });
   }
@@ -177,26 +177,26 @@ export class Cluster {
     return this.run([this.#programs.kubectl, ...args]);
   }
 
-  /** @throws Error with what kubectl said. */
+  /** Runs kubectl and returns its output. Throws if kubectl fails. */
   async kubectlOk(...args: string[]): Promise<string> {
     const { code, stdout, stderr } = await this.kubectl(...args);
     if (code !== 0) throw new Error(`kubectl ${args.join(' ')} ended with ${code}: ${stderr}`);
     return stdout;
   }
 
-  /** For the release `weave-net`. @param command such as `upgrade`. */
+  /** Runs a Helm command, such as `upgrade`, on the `weave-net` release. */
   helm(command: string, ...words: string[]): Promise<RunResult> {
     const program = findProgram('helm') ?? 'helm';
     return this.run([program, command, 'weave-net', ...words, '--namespace', 'kube-system']);
   }
 
-  /** @throws Error with what Helm said. */
+  /** Runs a Helm command and throws if it fails. */
   async helmOk(command: string, ...words: string[]): Promise<void> {
     const { code, stderr } = await this.helm(command, ...words);
     if (code !== 0) throw new Error(`helm ${command} ended with ${code}: ${stderr}`);
   }
 
-  /** @param objects manifests, or the text of a file with some. */
+  /** Runs `kubectl apply` on a list of objects or on the text of a manifest. */
   async apply(objects: readonly object[] | string): Promise<void> {
     const input = typeof objects === 'string' ? objects : listOf(objects);
     const { code, stderr } = await this.run([this.#programs.kubectl, 'apply', '-f', '-'], {
@@ -216,7 +216,7 @@ export class Cluster {
     return (JSON.parse(text) as { items: PodView[] }).items;
   }
 
-  /** The pod of a DaemonSet that works on a node. */
+  /** Returns the name of the DaemonSet's ready pod on a node. Throws if there is none. */
   async podOn(node: ClusterNode, name = 'weave-net'): Promise<string> {
     const pods = await this.pods('kube-system', `name=${name}`);
     const found = pods.find((pod) => pod.spec.nodeName === node.name && isReady(pod));
@@ -224,15 +224,15 @@ export class Cluster {
     return found.metadata.name;
   }
 
-  /** Ids of the containers that the API server knows on a node. */
+  /** Returns the IDs of the containers that the API server lists for a node. */
   async containersOn(node: ClusterNode): Promise<ReadonlySet<string>> {
     return new Set((await this.#podsOn(node)).flatMap(idsOf));
   }
 
   /**
-   * Waits until all pods of a node are ready again after a reboot. Until its kubelet has reported,
-   * the API server has the state, and the addresses, from before.
-   * @param before as `containersOn` gave it.
+   * Waits until all pods on a rebooted node are ready with new containers. Until the kubelet
+   * reports in, the API server still shows the old status and addresses.
+   * @param before The result of `containersOn` before the reboot.
    */
   async waitReboot(node: ClusterNode, before: ReadonlySet<string>): Promise<void> {
     await waitFor(`pods of ${node.name} after its reboot`, START_LIMIT_MS, async () =>
@@ -249,9 +249,10 @@ export class Cluster {
   }
 
   /**
-   * Waits until each node has a ready pod of the DaemonSet and no other one. The controller of
-   * Kubernetes 1.36 sometimes waits for a change after it has read an old state from an old etcd
-   * ("read version … is not as new as written version" in its log), so it is given one.
+   * Waits until every node has exactly one pod of the DaemonSet, and that pod is ready.
+   *
+   * The Kubernetes 1.36 controller can stall after a stale read from an old etcd (it logs "read
+   * version … is not as new as written version"). Annotating the DaemonSet triggers another sync.
    */
   async waitRollout(name = 'weave-net', limitMs = START_LIMIT_MS): Promise<void> {
     const daemonSet = ['-n', 'kube-system', `ds/${name}`];
@@ -266,7 +267,7 @@ export class Cluster {
     await waitFor(`rollout of ${name}`, limitMs, isDone, KUBECTL_INTERVAL_MS);
   }
 
-  /** Stops the control plane for a copy of its store. */
+  /** Backs up etcd's data, stopping the control plane during the copy. */
   async backUp(): Promise<void> {
     await this.#stopControlPlane();
     const { folder } = this.#lab;
@@ -275,8 +276,9 @@ export class Cluster {
   }
 
   /**
-   * Sets the store back to `backUp`.
-   * @param changes so many are made in it before the API server starts: its versions grow by them.
+   * Restores etcd from the copy made by `backUp`.
+   * @param changes Number of dummy writes to make before the API server starts, to advance the
+   *   revision.
    */
   async restore(changes: number): Promise<void> {
     await this.#stopControlPlane();
@@ -288,15 +290,15 @@ export class Cluster {
 
   async #stopControlPlane(): Promise<void> {
     for (const part of this.#controlPlane.splice(0).reverse()) {
-      // The store is the last one, and has to write its files.
+      // Stop etcd last, and gracefully, so that it flushes its data.
       part.kill(part.logPath.endsWith('etcd.log') ? 'SIGTERM' : 'SIGKILL');
       await part.ended;
     }
   }
 
-  async #changeStore(count: number): Promise<void> {
+  async #writeDummyKeys(count: number): Promise<void> {
     const script = `for (let i = 0; i < ${count}; i += 1)
-      await fetch('${STORE}/v3/kv/put', { method: 'POST', body: '{"key":"eA=="}' });`;
+      await fetch('${ETCD_URL}/v3/kv/put', { method: 'POST', body: '{"key":"eA=="}' });`;
     await waitFor('changes of the store', START_LIMIT_MS, async () => {
       return (await this.run([process.execPath, '--input-type=module', '-e', script])).code === 0;
     });
@@ -311,12 +313,12 @@ export class Cluster {
     const peers = 'http://127.0.0.1:2380';
     start('etcd', [
       ...[`--data-dir=${join(this.#lab.folder, 'etcd')}`, '--unsafe-no-fsync'],
-      ...[`--listen-client-urls=${STORE}`, `--advertise-client-urls=${STORE}`],
+      ...[`--listen-client-urls=${ETCD_URL}`, `--advertise-client-urls=${ETCD_URL}`],
       `--listen-peer-urls=${peers}`,
     ]);
-    if (changes > 0) await this.#changeStore(changes);
+    if (changes > 0) await this.#writeDummyKeys(changes);
     start('kube-apiserver', [
-      ...[`--etcd-servers=${STORE}`, `--advertise-address=${this.address}`, '--bind-address=::'],
+      ...[`--etcd-servers=${ETCD_URL}`, `--advertise-address=${this.address}`, '--bind-address=::'],
       `--service-cluster-ip-range=${this.networks.map(({ serviceRange }) => serviceRange).join()}`,
       ...['--allow-privileged=true', '--kubelet-preferred-address-types=InternalIP'],
       '--service-account-issuer=https://kubernetes.default.svc.cluster.local',
@@ -351,6 +353,6 @@ const idsOf = ({ status }: PodView): string[] =>
 const listOf = (items: readonly object[]): string =>
   JSON.stringify({ apiVersion: 'v1', kind: 'List', items });
 
-/** @returns the text of a manifest of the product. @param path in `deploy/kubernetes/`. */
+/** Reads a Weave Net manifest. `path` is relative to `deploy/kubernetes/`. */
 export const manifestText = (path: string): string =>
   readFileSync(join(projectRoot, 'deploy/kubernetes', path), 'utf8');

@@ -1,6 +1,6 @@
 /**
- * CoreDNS as kubeadm installs it: two pods behind the service whose address the kubelets give to
- * all pods. Names outside of the cluster are those of a second one beside the control plane.
+ * Installs CoreDNS the way kubeadm does: two pods behind the cluster DNS Service. A second CoreDNS
+ * instance on the control plane host serves as the upstream resolver.
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -8,14 +8,16 @@ import type { Cluster } from './cluster.js';
 import { CLUSTER_DOMAIN } from './node.js';
 
 export const COREDNS_IMAGE = 'lab.test/coredns:1';
-/** Known outside only. */
+/** A name that only the upstream resolver serves. */
 export const OUTSIDE = {
   name: 'www.outside.test',
   address: '192.0.2.80',
   address6: '2001:db8:80::80',
 } as const;
 
-/** @param program CoreDNS, whose image the nodes have. @param folder for settings. */
+/**
+ * Starts the upstream resolver and deploys CoreDNS. The nodes must already have the CoreDNS image.
+ */
 export async function installDns(cluster: Cluster, { program, folder }: DnsOptions): Promise<void> {
   const file = join(folder, 'outside.Corefile');
   const hosts = [OUTSIDE.address, OUTSIDE.address6].map((address) => `${address} ${OUTSIDE.name}`);

@@ -1,6 +1,6 @@
 /**
- * Container images without a registry: archives in the format of `docker save`, with one layer out of
- * a file tree. The product's is built as its Dockerfile says, the others out of busybox.
+ * Builds single-layer container images in `docker save` format, without a registry. The Weave Net
+ * image follows the project's Dockerfile, and the other images are assembled from local binaries.
  */
 import { createHash } from 'node:crypto';
 import {
@@ -23,13 +23,13 @@ const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 
 export const PAUSE_IMAGE = 'lab.test/pause:1';
 export const BUSYBOX_IMAGE = 'lab.test/busybox:1';
-/** What the manifests name, as a container runtime completes it. */
+/** Fully qualified name of the image that the manifests refer to. */
 export const PRODUCT_IMAGE = `docker.io/library/weave-net:${
   (JSON.parse(readFileSync(join(distRoot, '../package.json'), 'utf8')) as { version: string })
     .version
 }`;
 
-/** An image with one program and its libraries. @returns path of the archive. */
+/** Builds an image containing one binary and its libraries, and returns the archive path. */
 export function buildProgramImage(
   folder: string,
   program: string,
@@ -40,28 +40,35 @@ export function buildProgramImage(
   return pack(root, { Cmd: [`/usr/bin/${basename(program)}`] }, names);
 }
 
-/** What Kubernetes' tests run in pods beside agnhost, each with the Debian package that has it. */
+/**
+ * Tools that the Kubernetes e2e tests run in pods besides agnhost, mapped to their Debian packages.
+ */
 const TEST_TOOLS = {
   busybox: 'busybox',
-  // The shell of busybox prefers the commands of busybox to all others.
+  // Use dash, because the busybox shell prefers its own applets to binaries in PATH.
   dash: 'dash',
   curl: 'curl',
   dig: 'bind9-dnsutils',
   getent: 'libc-bin',
   'nc.openbsd': 'netcat-openbsd',
 } as const;
-/** What the other two do, agnhost can do, too, if it has the GNU C library. */
+/**
+ * Matches the images that the test image replaces. With glibc, agnhost can stand in for the other
+ * two.
+ */
 const TEST_IMAGES = /^\S+\/(agnhost|glibc-dns-testing|pause):\S+$/gm;
 
-/** @returns what is missing to build the image for Kubernetes' tests of networks. */
+/**
+ * Returns the tools that are required to build the Kubernetes e2e test image but are not installed.
+ */
 export const missingTestTools = (): string[] =>
   Object.entries({ 'e2e.test': '', agnhost: '', ...TEST_TOOLS }).flatMap(([name, source]) =>
     findProgram(name) === null ? [source === '' ? name : `${name} (Debian: ${source})`] : [],
   );
 
 /**
- * The image of Kubernetes' tests of networks, out of programs of this machine, none of which
- * `missingTestTools` has named. @returns path of the archive.
+ * Builds the image for the Kubernetes networking e2e tests from local binaries, and returns the
+ * archive path. Call `missingTestTools` first to check that the binaries are installed.
  */
 export function buildTestImage(folder: string): string {
   const root = join(folder, 'agnhost');
@@ -75,16 +82,16 @@ export function buildTestImage(folder: string): string {
   writeFileSync(join(root, 'etc/nsswitch.conf'), 'hosts: files dns\n');
   addProgram(root, path('agnhost'));
   for (const name of ['agnhost', 'agnhost-2']) symlinkSync('/usr/bin/agnhost', join(root, name));
-  // With these it answers by TLS.
+  // agnhost uses this key and certificate to serve TLS.
   const files = ['-keyout', join(root, 'localhost.key'), '-out', join(root, 'localhost.crt')];
   runSync(['openssl', 'req', '-x509', ...NEW_KEY, '-subj', '/CN=localhost', ...files]);
-  // Some tests want an earlier version. It does the same.
+  // Some tests ask for an older image version, so tag the same image with every listed version.
   const names = runSync([path('e2e.test'), '--list-images']).match(TEST_IMAGES) ?? [];
   const config = { Entrypoint: ['/agnhost'], Cmd: ['pause'], Env: ['PATH=/bin:/usr/bin'] };
   return pack(root, config, names);
 }
 
-/** @returns paths of the archives. */
+/** Builds the busybox and Weave Net images, and returns the archive paths. */
 export function buildImages(folder: string, programs: Programs): string[] {
   mkdirSync(folder);
   return [buildBusybox(folder, programs), buildProduct(folder, programs)];
@@ -93,7 +100,7 @@ export function buildImages(folder: string, programs: Programs): string[] {
 function buildBusybox(folder: string, programs: Programs): string {
   const root = join(folder, 'busybox');
   addBusybox(root, programs.busybox);
-  // The container that holds a pod's namespaces is ended by a signal that nobody can ignore.
+  // `sleep` is sufficient as the pause container, because the runtime stops it with SIGKILL.
   const config = { Cmd: ['/bin/sleep', '1000000'], Env: ['PATH=/bin:/usr/bin'] };
   return pack(root, config, [PAUSE_IMAGE, BUSYBOX_IMAGE]);
 }
@@ -110,7 +117,8 @@ function addBusybox(root: string, busybox: string): void {
 
 function buildProduct(folder: string, programs: Programs): string {
   const { root, entry } = buildImageTree(join(folder, 'product'));
-  // Bun's executable is tested by e2e/router/package; nodes of the lab have this machine's files.
+  // Run the CNI plugin with the test machine's Node, which lab nodes can access. The Bun-compiled
+  // binary is tested in e2e/router/package.
   const plugin = join(root, 'usr/local/lib/weave-net/weave-net');
   mkdirSync(dirname(plugin), { recursive: true });
   const script = join(distRoot, 'cni/plugin/weave-net.js');
@@ -123,7 +131,7 @@ function buildProduct(folder: string, programs: Programs): string {
   return pack(root, { Entrypoint: entry, Env: [`PATH=${path}`] }, [PRODUCT_IMAGE]);
 }
 
-/** Replaces the tree by an archive of it. */
+/** Packs a directory into an image archive, deletes the directory and returns the archive path. */
 function pack(root: string, config: object, names: readonly string[]): string {
   const work = `${root}.image`;
   mkdirSync(work);

@@ -1,21 +1,24 @@
 /**
- * The addresses of a cluster in the lab. It has the network of one family, or of both; the first is
- * its main one, with `podIP` and services that ask for nothing else.
+ * Address plan of a test cluster, which can be single-stack or dual-stack. The first IP family is
+ * the primary one, used for `podIP` and for Services that don't request a family.
  */
 import type { Family, Ip } from '../../../core/ip.js';
 
 export interface ClusterNetwork {
-  /** Between the hosts. */
+  /** Prefix length of the nodes' LAN. */
   readonly prefixLength: number;
   readonly defaultRoute: string;
   readonly serviceRange: string;
-  /** Of the service `kubernetes`: always the first of the range. */
+  /** Cluster IP of the `kubernetes` Service, which is always the first address of the range. */
   readonly apiService: Ip;
-  /** Where the kubelets send pods with names to look up. */
+  /** Cluster IP of the DNS Service that the kubelets configure in pods. */
   readonly dnsService: Ip;
-  /** Not the network of the pods: so are clusters made by `kubeadm init --pod-network-cidr`. */
+  /**
+   * The CIDR that `kubeadm init --pod-network-cidr` would set. It deliberately differs from the
+   * range that pods actually use.
+   */
   readonly clusterCidr: string;
-  /** @param number from 1 for nodes. */
+  /** Returns the LAN address of a host. Nodes are numbered from 1. */
   host(number: number): Ip;
 }
 
@@ -40,5 +43,5 @@ export const NETWORKS: Readonly<Record<Family, ClusterNetwork>> = {
   },
 };
 
-/** The host with the control plane, which is also the gateway. */
+/** Host number of the control plane, which is also the default gateway. */
 export const SERVER_NUMBER = 100;

@@ -1,6 +1,6 @@
 /**
- * A node of a cluster in namespaces of its own: network, processes, mounts, host name. It runs
- * containerd, kubelet and kube-proxy. What a host keeps over a reboot is in its folder.
+ * A Kubernetes node that runs containerd, kubelet and kube-proxy in its own network, PID, mount and
+ * UTS namespaces. State that survives a reboot is stored in the node's directory.
  */
 import {
   appendFileSync,
@@ -22,27 +22,27 @@ import { type Programs, REFERENCE_PLUGINS, searchPath } from './programs.js';
 
 export interface NodeOptions {
   readonly name: string;
-  /** Of the host in its networks. */
+  /** Host number, used as the last part of the node's addresses. */
   readonly number: number;
   readonly networks: readonly ClusterNetwork[];
-  /** Namespace with the bridge `br0` between the nodes. */
+  /** Network namespace of the `br0` bridge that connects the nodes. */
   readonly switchNetns: string;
-  /** With certificates. */
+  /** Directory containing the cluster's keys and certificates. */
   readonly keys: string;
   readonly images: readonly string[];
   readonly proxyMode: 'iptables' | 'nftables';
   /**
-   * As nodes of k3d: without a machine id, shared mounts and any CNI plugin, which k3s leaves to
-   * whoever brings the network. Its containerd looks for them in a folder of its own, as on Debian.
+   * Whether to mimic a k3d node, which has no machine ID, shared mounts or CNI plugins. Its
+   * containerd also uses a non-standard plugin directory, as on Debian.
    */
   readonly isBare: boolean;
-  /** Its runtime doesn't tell when pods start. */
+  /** Whether NRI is disabled, so that the container runtime does not report pod starts. */
   readonly isSilent: boolean;
-  /** /var/lib/weave is 4 MB of memory, which a reboot empties. */
+  /** Whether /var/lib/weave is a 4 MB tmpfs, which is lost on reboot. */
   readonly hasSmallDisk: boolean;
 }
 
-/** On the host's disk, by the folder in `#folder` that holds it. */
+/** The node's persistent directories. Maps each subdirectory of `#folder` to its mount point. */
 const DISK: Readonly<Record<string, string>> = {
   kubelet: '/var/lib/kubelet',
   containerd: '/var/lib/containerd',
@@ -54,20 +54,20 @@ const DISK: Readonly<Record<string, string>> = {
   'container-logs': '/var/log/containers',
 };
 const START_LIMIT_MS = 60_000;
-/** In the log of containerd, in this order or the other. */
+/** Messages that containerd logs, in either order, once it has started. */
 const RUNTIME_STARTED = ['Start streaming server', 'successfully booted'];
 export const CLUSTER_DOMAIN = 'cluster.local';
 
 export class ClusterNode {
   readonly name: string;
-  /** One for each family of the cluster. */
+  /** The node's addresses, one per IP family. */
   readonly addresses: readonly Ip[];
   readonly #lab: Lab;
   readonly #programs: Programs;
   readonly #options: NodeOptions;
   readonly #folder: string;
   readonly #parts = new Map<string, BackgroundProcess>();
-  /** Its control groups, one for each hierarchy. */
+  /** Paths of the node's cgroups, one per hierarchy. */
   readonly #cgroups: string[] = [];
   #netns = '';
   #pid = 0;
@@ -87,7 +87,7 @@ export class ClusterNode {
     for (const name of [...Object.keys(DISK), 'plugins/bin']) {
       mkdirSync(join(this.#folder, name), { recursive: true });
     }
-    // As the package kubernetes-cni brings them.
+    // Install the plugins that the kubernetes-cni package would provide.
     for (const name of this.#options.isBare ? [] : REFERENCE_PLUGINS) {
       copyFileSync(this.#programs[name], join(this.#folder, 'plugins/bin', name));
     }
@@ -95,19 +95,22 @@ export class ClusterNode {
     writeFileSync(join(this.#folder, 'machine-id'), this.#options.isBare ? '' : machineId);
   }
 
-  /** In the cluster's main family. */
+  /** The node's address in the cluster's primary IP family. */
   get address(): Ip {
     return this.addresses[0] as Ip;
   }
 
-  /** A path that the host keeps on its disk, such as `/etc/cni/net.d`. */
+  /**
+   * Translates a persistent path on the node, such as `/etc/cni/net.d`, to a path on the test
+   * machine.
+   */
   path(path: string): string {
     const entry = Object.entries(DISK).find(([, target]) => path.startsWith(target));
     if (entry === undefined) throw new Error(`${path} is not on the disk of ${this.name}`);
     return join(this.#folder, entry[0], path.slice(entry[1].length));
   }
 
-  /** Switches the host on. */
+  /** Boots the node and starts containerd, kube-proxy and the kubelet. */
   async boot(): Promise<void> {
     this.#connect();
     const ready = join(this.#folder, 'ready');
@@ -129,16 +132,16 @@ export class ClusterNode {
     this.startPart('kubelet');
   }
 
-  /** As if somebody had pulled the plug. */
+  /** Simulates a power failure. */
   async powerOff(): Promise<void> {
     const host = this.#parts.get('host');
     host?.kill('SIGKILL');
     await host?.ended;
     this.#parts.clear();
-    // Otherwise the kernel removes it some time after the namespace at its other end.
+    // Delete the veth explicitly, because the kernel cleans up a deleted namespace asynchronously.
     this.#lab.ip(this.#options.switchNetns, [`link del ${this.name}`]);
     this.#lab.removeNetns(this.#netns);
-    // The kubelet spends three seconds on each container whose processes are gone.
+    // Remove stale cgroups, because the kubelet spends three seconds on each dead container.
     for (const folder of this.#cgroups) {
       await waitFor(`end of the containers of ${this.name}`, START_LIMIT_MS, () => {
         for (const child of subfolders(folder)) removeFolders(child);
@@ -147,7 +150,7 @@ export class ClusterNode {
     }
   }
 
-  /** Another machine takes the place and the name of this one, which is switched off. */
+  /** Wipes the disk to simulate a new machine with the same name. The node must be powered off. */
   replace(): void {
     for (const name of Object.keys(DISK)) {
       for (const entry of readdirSync(join(this.#folder, name))) {
@@ -170,13 +173,15 @@ export class ClusterNode {
     this.#parts.get(name)?.kill('SIGTERM');
   }
 
-  /** Runs a program on the host to its end. */
+  /** Runs a command on the node and waits for it to exit. */
   exec(argv: readonly string[], options: RunOptions = {}): Promise<RunResult> {
     const env = { PATH: searchPath(), ...options.env };
     return run([...this.#enter(), ...argv], { ...options, env });
   }
 
-  /** Starts a program on the host. It ends with the one that has entered the host for it. */
+  /**
+   * Starts a background process on the node. The process is killed when its nsenter parent exits.
+   */
   start(argv: readonly string[], label: string): BackgroundProcess {
     const bound = ['setpriv', '--pdeathsig', 'KILL', ...argv];
     return this.#lab.start(this.#netns, [...this.#enter(), ...bound], {
@@ -195,7 +200,7 @@ export class ClusterNode {
     const port = { netns: switchNetns, device: this.name };
     this.#lab.cable(port, { netns: this.#netns, device: 'eth0' }, 1500);
     this.#lab.ip(switchNetns, [`link set ${this.name} master br0`]);
-    // The host has the same network card after a reboot.
+    // Use a fixed MAC address so that it survives a reboot.
     const mac = `02:00:00:00:00:${`${number}`.padStart(2, '0')}`;
     this.#lab.ip(this.#netns, [
       ...['link set eth0 down', `link set eth0 address ${mac}`, 'link set eth0 up'],
@@ -204,7 +209,7 @@ export class ClusterNode {
         `route add ${defaultRoute} via ${host(SERVER_NUMBER)}`,
       ]),
     ]);
-    // What guides for installing Kubernetes ask for.
+    // Enable IP forwarding, as the Kubernetes installation guides require.
     this.#lab.sysctl(this.#netns, 'net/ipv4/ip_forward', '1');
     this.#lab.sysctl(this.#netns, 'net/ipv6/conf/all/forwarding', '1');
   }
@@ -218,7 +223,7 @@ export class ClusterNode {
       'set -e',
       'mount --make-rprivate /',
       'mount -t proc proc /proc',
-      // Whoever entered the network namespace has a new /sys without control groups.
+      // `ip netns exec` mounts a new /sys, so the cgroup hierarchies must be mounted again.
       ...(isUnified() ? [] : ['mount -t tmpfs tmpfs /sys/fs/cgroup']),
       ...cgroupMounts().map(([path, type, options]) => {
         const flags = options === '' ? '' : `-o ${options}`;
@@ -232,12 +237,12 @@ export class ClusterNode {
       ...(this.#options.isBare ? [] : ['mount --make-rshared /']),
       `hostname ${this.name}`,
       `echo ready > ${ready}`,
-      // A shell also collects the processes whose parents have ended.
+      // As PID 1, the shell also reaps orphaned processes.
       'while :; do sleep 1000000; done',
     ].join('\n');
   }
 
-  /** As if it had run out of memory; its containers run on. */
+  /** Kills and restarts containerd, as after an OOM kill. Containers keep running. */
   async crashRuntime(): Promise<void> {
     const runtime = this.#parts.get('containerd');
     runtime?.kill('SIGKILL');
@@ -251,7 +256,8 @@ export class ClusterNode {
     const runtime = this.start(argv, 'containerd');
     this.#parts.set('containerd', runtime);
     const { logPath } = runtime;
-    // After a boot it first looks for its pods, and turns the kubelet away, which nobody restarts.
+    // Wait until containerd has recovered its pods. Before that it rejects the kubelet, which would
+    // exit and not be restarted.
     const starts = (): number => {
       const log = readFileSync(logPath, 'utf8');
       return Math.min(...RUNTIME_STARTED.map((text) => log.split(text).length));
@@ -275,7 +281,7 @@ export class ClusterNode {
     for (const [path, type] of cgroupMounts()) {
       const folder = join(type === 'cgroup2' ? '/sys/fs/cgroup' : path, root);
       mkdirSync(folder, { recursive: true });
-      // A new group of version 1 has neither processors nor memory.
+      // A new cgroup v1 cpuset has no CPUs or memory nodes, so copy them from the parent.
       if (path.endsWith('/cpuset')) {
         for (const name of ['cpuset.cpus', 'cpuset.mems']) {
           writeFileSync(join(folder, name), readFileSync(join(path, name)));
@@ -308,7 +314,7 @@ export class ClusterNode {
       resolvConf: '',
       clusterDNS: networks.map(({ dnsService }) => dnsService),
       clusterDomain: CLUSTER_DOMAIN,
-      // The disk of the machine that runs the test may be almost full.
+      // Relax the eviction thresholds, because the test machine's disk may be almost full.
       evictionHard: { 'memory.available': '100Mi', 'nodefs.available': '1%' },
       imageGCHighThresholdPercent: 99,
       imageGCLowThresholdPercent: 98,
@@ -355,18 +361,18 @@ const subfolders = (folder: string): string[] =>
     entry.isDirectory() ? [join(folder, entry.name)] : [],
   );
 
-/** Control groups are removed one by one, the innermost first; the files in them are not real. */
+/** Removes a cgroup tree depth-first with rmdir, because cgroup files cannot be deleted. */
 function removeFolders(folder: string): void {
   const removal = `find ${folder} -depth -type d -exec rmdir {} + 2>/dev/null || true`;
   runSync(['sh', '-c', removal]);
 }
 
-/** Control groups of version 2 only. */
+/** Returns whether the test machine uses only cgroup v2. */
 const isUnified = (): boolean => cgroupMounts().some(([path]) => path === '/sys/fs/cgroup');
 
 /**
- * @returns path, type and options of each hierarchy of this machine, in either version. Other trees
- * of files may have them, too.
+ * Returns the path, type and mount options of each cgroup v1 or v2 hierarchy. Mounts outside
+ * /sys/fs/cgroup, such as those in chroots, are ignored.
  */
 function cgroupMounts(): (readonly [path: string, type: string, options: string])[] {
   const mounts = readFileSync('/proc/self/mounts', 'utf8');

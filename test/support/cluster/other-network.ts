@@ -1,6 +1,7 @@
 /**
- * A network for a cluster that isn't ours: the reference plugins `bridge` and `host-local`, and a
- * route to the pods of each other node. And what a host has of it, to compare.
+ * Installs third-party pod networks in a test cluster: Flannel, Multus, or the `bridge` and
+ * `host-local` reference plugins with static routes. Also snapshots their state on a node, for
+ * comparison.
  */
 import { copyFileSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -39,8 +40,9 @@ function writeConfiguration(node: ClusterNode, list: object): void {
 }
 
 /**
- * Replaces it by Flannel, for pods that start from now on.
- * @param daemon `flanneld`. @param plugin `flannel`.
+ * Replaces the reference network with Flannel for newly started pods.
+ * @param daemon Path of `flanneld`.
+ * @param plugin Path of the `flannel` CNI plugin.
  */
 export async function installFlannel(
   cluster: Cluster,
@@ -55,7 +57,7 @@ export async function installFlannel(
     const podCIDR = `10.245.${index + 1}.0/24`;
     const spec = JSON.stringify({ spec: { podCIDR, podCIDRs: [podCIDR] } });
     await cluster.kubectlOk('patch', 'node', node.name, '-p', spec);
-    // With the address of the network before.
+    // Delete the bridge, which still has the previous network's address.
     await node.exec(['ip', 'link', 'del', 'cni0']);
     copyFileSync(plugin, join(node.path('/opt/cni/bin'), 'flannel'));
     const words = [
@@ -69,7 +71,9 @@ export async function installFlannel(
   }
 }
 
-/** To be called again after a reboot of the node. */
+/**
+ * Adds routes from one node to the other nodes' pod subnets. Call it again after the node reboots.
+ */
 export async function connectPods(nodes: readonly ClusterNode[], index: number): Promise<void> {
   for (const [other, { address }] of nodes.entries()) {
     if (other === index) continue;
@@ -77,28 +81,29 @@ export async function connectPods(nodes: readonly ClusterNode[], index: number):
   }
 }
 
-/** Ours are `weave…`, `vethwe…`, and what leads there. */
-const OURS = 'grep -vE "weave|vethwe"';
+/** Shell filter that removes lines about Weave Net's interfaces (`weave…` and `vethwe…`). */
+const WITHOUT_WEAVE = 'grep -vE "weave|vethwe"';
 const LINKS = 'sed -E "s/^[0-9]+: //; s/@if[0-9]+//; s/ (qlen|state) [^ ]+//g"';
 
 /**
- * Files, packet filter, links, addresses, routes and settings of a host, without what is ours.
+ * Returns a snapshot of a node's CNI files, firewall rules, links, addresses, routes and sysctls,
+ * excluding Weave Net's tables and interfaces.
  */
 export async function tracesOfOthers(node: ClusterNode): Promise<string> {
   const commands = [
     'find /etc/cni /opt/cni ! -type d -exec sha256sum {} + | sort -k 2',
-    // Without counters. A table of ours ends where the next one begins.
+    // List the ruleset without counters, and skip Weave Net's tables.
     "nft --stateless list ruleset | awk '/^table /{ours = $3 ~ /^weave/} !ours'",
-    `ip -o link show | ${OURS} | ${LINKS}`,
-    `ip -o addr show | ${OURS} | sed -E "s/^[0-9]+: //; s/valid_lft.*//"`,
-    `(ip route show table all; ip -6 route show table all; ip rule show) | ${OURS}`,
+    `ip -o link show | ${WITHOUT_WEAVE} | ${LINKS}`,
+    `ip -o addr show | ${WITHOUT_WEAVE} | sed -E "s/^[0-9]+: //; s/valid_lft.*//"`,
+    `(ip route show table all; ip -6 route show table all; ip rule show) | ${WITHOUT_WEAVE}`,
     'sysctl -a 2>/dev/null | grep -E "^net.(bridge|ipv4.(ip_forward|conf.(all|default|eth0)))"',
   ];
   const results = await Promise.all(commands.map((text) => node.exec(['sh', '-c', text])));
   return results.map(({ stdout }) => stdout).join('--\n');
 }
 
-/** The part of it that Multus brings. */
+/** The NetworkAttachmentDefinition CRD that Multus normally installs. */
 const DEFINITIONS = {
   apiVersion: 'apiextensions.k8s.io/v1',
   kind: 'CustomResourceDefinition',
@@ -125,7 +130,9 @@ const DEFINITIONS = {
   },
 };
 
-/** After `installOtherNetwork`: pods get their networks from Multus. @param program its plugin. */
+/**
+ * Installs Multus on top of the network from `installOtherNetwork`. `program` is the plugin's path.
+ */
 export async function installMultus(cluster: Cluster, program: string): Promise<void> {
   await cluster.apply([DEFINITIONS]);
   for (const node of cluster.nodes) {

@@ -1,6 +1,6 @@
 /**
- * The programs of a Kubernetes cluster. Its own, which no package of Debian brings, are in the
- * folder that KUBERNETES_BIN names, or come from conda-forge; all others are there or in PATH.
+ * Locates the binaries for a test cluster. Kubernetes is not packaged by Debian, so it is taken
+ * from KUBERNETES_BIN or installed from conda-forge. Other tools may also be in PATH.
  */
 
 import { spawnSync } from 'node:child_process';
@@ -20,7 +20,10 @@ import { inOuterNetwork } from '../outer-network.js';
 import { requireRealRoot } from '../requirements.js';
 import { projectRoot } from '../vectors.js';
 
-/** Of conda-forge, such as 1.33.4, by `KUBERNETES_VERSION=1.33.4 npm test -- cluster`. */
+/**
+ * Kubernetes version to install from conda-forge. Override it with, for example,
+ * `KUBERNETES_VERSION=1.33.4 npm test -- cluster`.
+ */
 const VERSION = process.env['KUBERNETES_VERSION'] ?? '1.34';
 const INSTALL = [
   ...['micromamba', 'create', '-y', '-q', '-c', 'conda-forge'],
@@ -40,7 +43,7 @@ const OTHERS = [
   ...(['busybox', 'openssl', 'ip', 'nft', 'ping', 'iptables'] as const),
 ];
 
-/** CNI plugins that others maintain and every network needs. */
+/** Upstream CNI plugins that every pod network needs. */
 export const REFERENCE_PLUGINS = ['portmap', 'loopback'] as const;
 
 type ProgramName = (typeof KUBERNETES | typeof PLUGINS | typeof OTHERS)[number];
@@ -48,7 +51,10 @@ export type Programs = Readonly<Record<ProgramName, string>>;
 
 let own: readonly string[] | null = null;
 
-/** The folder with Kubernetes, if there is one. The first test that asks installs it. */
+/**
+ * Returns the directory of the Kubernetes binaries, installing them on first use. Returns an empty
+ * list if they are unavailable.
+ */
 function ownFolder(): readonly string[] {
   const named = process.env['KUBERNETES_BIN'] ?? '';
   own ??= named === '' ? installed() : [resolve(named)];
@@ -69,21 +75,21 @@ function installed(): string[] {
     try {
       if (status === 0) renameSync(made, folder);
     } catch {
-      // Another test was faster.
+      // Another test finished installing first.
     }
     rmSync(started, { recursive: true });
   }
   return existsSync(folder) ? [join(folder, 'bin')] : [];
 }
 
-/** Search path of everything that runs in the cluster. */
+/** Returns the PATH for all processes in the cluster. */
 export const searchPath = (): string =>
   [...ownFolder(), process.env['PATH'] ?? '', '/usr/sbin', '/sbin'].join(':');
 
-/** @returns the path of a program of the cluster or of this machine. */
+/** Returns the path of a binary, or null if it is not installed. */
 export function findProgram(name: string): string | null {
   assertDeclared('kubernetes');
-  // `bridge` is also a program of iproute2.
+  // Don't search PATH for CNI plugins, because iproute2 also has a `bridge` binary.
   const isPlugin = PLUGINS.some((plugin) => plugin === name);
   const folders = isPlugin ? [...ownFolder(), PLUGIN_FOLDER] : searchPath().split(':');
   for (const folder of folders) {
@@ -92,13 +98,15 @@ export function findProgram(name: string): string | null {
       accessSync(path, constants.X_OK);
       return path;
     } catch {
-      // Perhaps in the next one.
+      // Try the next directory.
     }
   }
   return null;
 }
 
-/** @returns null after skipping the test, with a reason that names what is missing. */
+/**
+ * Returns the paths of all required binaries. Skips the test and returns null if any are missing.
+ */
 export function requirePrograms(t: Pick<TestContext, 'skip'>): Programs | null {
   if (!requireRealRoot(t)) return null;
   const found = [...KUBERNETES, ...PLUGINS, ...OTHERS].map(

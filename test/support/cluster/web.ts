@@ -1,4 +1,7 @@
-/** Web servers that say who they are and who asks, and clients for them, anywhere in a cluster. */
+/**
+ * HTTP servers and clients for cluster tests. Each server responds with its name and the client's
+ * address.
+ */
 import { type Ip, toIp } from '../../../core/ip.js';
 import type { RunResult } from '../shell.js';
 import { waitFor } from '../wait.js';
@@ -9,17 +12,17 @@ import type { ClusterNode } from './node.js';
 export const WEB_PORT = 8080;
 const LIMIT_MS = 120_000;
 
-/** Runs a program somewhere: in a pod, on a node, outside. */
+/** Runs a command in a particular location: in a pod, on a node or outside the cluster. */
 export type Place = (argv: readonly string[]) => Promise<RunResult>;
 
 export interface Answer {
-  /** Name of the server; empty: no answer. */
+  /** Name of the server that responded, or empty if there was no response. */
   readonly by: string;
-  /** Whom the server has seen. */
+  /** Client address as seen by the server. */
   readonly client: Ip | null;
 }
 
-/** @returns a command of a shell that serves for ever. @param folder for its files. */
+/** Returns a shell command that runs the web server with `folder` as its document root. */
 export function serveCommand(name: string, folder: string, port = WEB_PORT): string {
   const script = `${folder}/cgi-bin/who`;
   return [
@@ -31,9 +34,9 @@ export function serveCommand(name: string, folder: string, port = WEB_PORT): str
 }
 
 export interface WebPodOptions {
-  /** On the host's network, where this port must be free. */
+  /** If set, the pod uses the host network and listens on this port. */
   readonly hostNetworkPort?: number;
-  /** The host passes this port on to the pod. */
+  /** Host port to forward to the pod. */
   readonly hostPort?: number;
 }
 
@@ -54,7 +57,7 @@ export function webPod(name: string, node: ClusterNode, options: WebPodOptions =
   };
 }
 
-/** @param more of its spec. */
+/** Returns a Service for the named web pod. `more` is merged into its spec. */
 export const serviceOf = (name: string, more: object = {}): object => ({
   apiVersion: 'v1',
   kind: 'Service',
@@ -62,7 +65,7 @@ export const serviceOf = (name: string, more: object = {}): object => ({
   spec: { selector: { app: name }, ports: [{ port: 80, targetPort: WEB_PORT }], ...more },
 });
 
-/** Waits for pods of the default namespace. */
+/** Waits until the named pods in the default namespace are ready. */
 export async function readyPods(
   cluster: Cluster,
   names: readonly string[],
@@ -81,9 +84,9 @@ export const inPod =
   (argv) =>
     cluster.kubectl('exec', name, '--', ...argv);
 
-/** Asks a web server from somewhere. @param port that of services unless given. */
+/** Sends an HTTP request from the given location. The default port is the one that Services use. */
 export async function ask(from: Place, address: string, port = 80): Promise<Answer> {
-  // The static busybox of Debian crashes when its wget looks an address up.
+  // Use nc, because wget in Debian's static busybox crashes when it resolves an address.
   const request = `printf 'GET /cgi-bin/who HTTP/1.0\\r\\n\\r\\n' | busybox nc -w 2 ${address} ${port}`;
   const { stdout } = await from(['sh', '-c', request]);
   const match = /\n(\S+) \[?([^\s\]]+)\]?\s*$/.exec(stdout);

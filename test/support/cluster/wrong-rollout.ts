@@ -1,6 +1,6 @@
 /**
- * Rolls out a wrong setting in a running cluster, looks at what it does to nodes and pods, and
- * takes it back.
+ * Rolls out an invalid setting to a running cluster, checks the effect on nodes and pods, and rolls
+ * it back.
  */
 import assert from 'node:assert/strict';
 import { PingStream } from '../traffic/ping-stream.js';
@@ -11,26 +11,29 @@ import { ask, inPod, readyPods, WEB_PORT, webPod } from './web.js';
 import type { Mistake, PodSpec } from './wrong-settings.js';
 
 const LIMIT_MS = 180_000;
-/** One that works is ready by then. Most say earlier why they don't. */
+/** How long to wait for a new pod to fail. A working pod would be ready by then. */
 const HOLD_MS = 45_000;
-/** Each look at the log costs half a second of processor time. */
+/** Log polling interval. Each poll costs about 0.5 s of CPU time. */
 const POLL_MS = 2_000;
 const FAULT = /^ERRO|waiting until=|take-over delayed/;
-/** While the router of a node is replaced. */
+/** Maximum traffic interruption while a node's router is being replaced. */
 const PAUSE_MS = 3_000;
-/** While nothing happens to the two nodes. */
+/** Maximum traffic interruption between two nodes that the rollout has not reached. */
 const QUIET_MS = 1_000;
 const DAEMON_SET = ['-n', 'kube-system', 'ds/weave-net'];
 const FILLER = '/var/lib/weave/filler';
 const REVISION = 'controller-revision-hash';
 
 export interface Outcome {
-  /** Nodes that got a pod with the setting. */
+  /** Nodes that received a pod with the invalid setting. */
   readonly reached: readonly string[];
-  /** Longest time without an answer between nodes that kept their routers, and on the others. */
+  /**
+   * Longest traffic interruption between unaffected nodes. `pauseMs` covers the remaining node
+   * pairs.
+   */
   readonly quietMs: number;
   readonly pauseMs: number;
-  /** What a newcomer says. */
+  /** The error reported by Helm or by the new pod. */
   readonly reason: string;
 }
 
@@ -39,7 +42,7 @@ type Revised = PodView & { readonly metadata: { readonly labels: Record<string, 
 const weavePods = async (cluster: Cluster): Promise<readonly Revised[]> =>
   (await cluster.pods('kube-system', 'name=weave-net')) as readonly Revised[];
 
-/** From each node to a pod of each later one. */
+/** Starts a continuous ping from each node to a pod on every higher-numbered node. */
 async function pingAll(cluster: Cluster): Promise<Map<readonly ClusterNode[], PingStream>> {
   await cluster.apply(cluster.nodes.map((node) => webPod(nameOf(node), node)));
   const pods = await readyPods(cluster, cluster.nodes.map(nameOf));
@@ -58,8 +61,9 @@ async function pingAll(cluster: Cluster): Promise<Map<readonly ClusterNode[], Pi
 const nameOf = ({ name }: ClusterNode): string => `web-${name}`;
 
 /**
- * Traffic between the other nodes goes on, the rollout stops at the first one whose old router
- * serves it, `rollout undo` heals, and pods that start meanwhile have a network.
+ * Rolls out an invalid setting and rolls it back. Asserts that traffic keeps flowing, that the
+ * rollout stops at the first node unless the setting is harmless, and that new pods still get a
+ * network.
  */
 export async function rollOutWrong(cluster: Cluster, setting: Mistake): Promise<Outcome> {
   const password = await passwordOf(cluster);
@@ -67,16 +71,16 @@ export async function rollOutWrong(cluster: Cluster, setting: Mistake): Promise<
   const startedMs = Date.now();
   const pings = await pingAll(cluster);
   if (setting.fillsDisks) await onAllNodes(cluster, `cat /dev/zero > ${FILLER}`);
-  const refusal = await make(cluster, setting);
+  const refusal = await applySetting(cluster, setting);
 
-  const newcomers = async (): Promise<readonly Revised[]> =>
+  const newPods = async (): Promise<readonly Revised[]> =>
     (await weavePods(cluster)).filter((pod) => !before.has(revisionOf(pod)));
   let reached: readonly string[] = [];
   let reason = refusal ?? '';
   const isOver = async (): Promise<boolean> => {
-    const [first] = await newcomers();
+    const [first] = await newPods();
     if (first === undefined) return false;
-    reason = await reasonOf(cluster, first);
+    reason = await failureReason(cluster, first);
     return hasFailed(first) || FAULT.test(reason);
   };
   let started = '';
@@ -86,11 +90,11 @@ export async function rollOutWrong(cluster: Cluster, setting: Mistake): Promise<
       const endMs = Date.now() + underLoad(HOLD_MS);
       while (!(await isOver()) && Date.now() < endMs) await holdFor(POLL_MS);
     }
-    const pods = await newcomers();
+    const pods = await newPods();
     reached = pods.flatMap(({ spec: { nodeName } }) => nodeName ?? []);
-    // Without a disk no router gives out an address.
+    // A router cannot allocate addresses while its disk is full.
     if (!setting.fillsDisks) started = await startNewPod(cluster, reached[0]);
-    reason ||= pods[0] === undefined ? 'no pod was made' : await reasonOf(cluster, pods[0]);
+    reason ||= pods[0] === undefined ? 'no pod was made' : await failureReason(cluster, pods[0]);
     if (!setting.rolls) {
       const now = await weavePods(cluster);
       const [others, wrong] = [true, false].map((isOld) =>
@@ -108,7 +112,7 @@ export async function rollOutWrong(cluster: Cluster, setting: Mistake): Promise<
   }
   await waitFor('the password', LIMIT_MS, async () => (await passwordOf(cluster)) === password);
   started ||= await startNewPod(cluster, reached[0]);
-  await reachByOther(cluster, started);
+  await waitReachable(cluster, started);
   await cluster.kubectlOk('delete', 'pod', '--force', '--wait=false', started);
   for (const stream of pings.values()) stream.stop();
   const pauses = (isQuiet: boolean): number[] =>
@@ -123,8 +127,14 @@ export async function rollOutWrong(cluster: Cluster, setting: Mistake): Promise<
   return { reached, quietMs, pauseMs, reason };
 }
 
-/** @returns why Helm refuses it; null: the rollout begins. */
-async function make(cluster: Cluster, { change, values = [] }: Mistake): Promise<string | null> {
+/**
+ * Applies the setting. Returns Helm's error if the setting is rejected, or null if the rollout
+ * starts.
+ */
+async function applySetting(
+  cluster: Cluster,
+  { change, values = [] }: Mistake,
+): Promise<string | null> {
   if (change === undefined) {
     const words = ['--reuse-values', '--force-conflicts', '--set', values.join()];
     const { code, stderr } = await cluster.helm('upgrade', CHART, ...words);
@@ -144,7 +154,7 @@ const onAllNodes = (cluster: Cluster, script: string): Promise<unknown> =>
 const passwordOf = (cluster: Cluster): Promise<string> =>
   cluster.kubectlOk('get', '-n', 'kube-system', 'secret/weave-password', '-o', 'jsonpath={.data}');
 
-/** It has ended, or can't even start. */
+/** Returns whether a container in the pod has crashed or cannot start. */
 const hasFailed = ({ status }: Revised): boolean =>
   (status.containerStatuses ?? []).some(
     ({ restartCount, state }) =>
@@ -153,7 +163,9 @@ const hasFailed = ({ status }: Revised): boolean =>
 
 const revisionOf = ({ metadata }: Revised): string => metadata.labels[REVISION] ?? '';
 
-/** @param nodeName the newcomer's, if any. @returns the name, once it has a network. */
+/**
+ * Starts a pod on the given node, or on the first node, and returns its name once it is reachable.
+ */
 async function startNewPod(cluster: Cluster, nodeName: string | undefined): Promise<string> {
   const name = `new-${Date.now()}`;
   const node =
@@ -162,12 +174,12 @@ async function startNewPod(cluster: Cluster, nodeName: string | undefined): Prom
   const pods = await readyPods(cluster, [name, ...cluster.nodes.map(nameOf)]);
   const addresses = [...pods.values()].map(({ status }) => status.podIP);
   assert.equal(new Set(addresses).size, pods.size, `${addresses}`);
-  await reachByOther(cluster, name);
+  await waitReachable(cluster, name);
   return name;
 }
 
-/** By a pod of another node. */
-async function reachByOther(cluster: Cluster, name: string): Promise<void> {
+/** Waits until the pod is reachable from a pod on another node. */
+async function waitReachable(cluster: Cluster, name: string): Promise<void> {
   const pod = (await readyPods(cluster, [name])).get(name);
   const other = cluster.nodes.find((node) => node.name !== pod?.spec.nodeName) as ClusterNode;
   await waitFor(`${nameOf(other)} reaches ${name}`, LIMIT_MS, async () => {
@@ -176,8 +188,10 @@ async function reachByOther(cluster: Cluster, name: string): Promise<void> {
   });
 }
 
-/** @returns the last fault in its log, or what the kubelet says. */
-async function reasonOf(cluster: Cluster, { metadata: { name } }: Revised): Promise<string> {
+/**
+ * Returns the last error or warning in the pod's log, falling back to its last log line and event.
+ */
+async function failureReason(cluster: Cluster, { metadata: { name } }: Revised): Promise<string> {
   const logs = await Promise.all(
     [['--previous'], []].map((more) =>
       cluster.kubectl('logs', '-n', 'kube-system', name, ...more, '--tail=50'),

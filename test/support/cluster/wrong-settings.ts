@@ -1,9 +1,10 @@
 /**
- * Each setting of the DaemonSet with a wrong value, as users give it by `kubectl set env`, Helm or
- * kustomize. `unit/deploy/wrong-settings.test.ts` compares the list with manifest and manual.
+ * An invalid value for every DaemonSet setting that users can change with `kubectl set env`, Helm
+ * or kustomize. `unit/deploy/wrong-settings.test.ts` checks this list against the manifest and the
+ * manual.
  */
 
-/** Of `spec.template.spec`, as far as settings are there. */
+/** The parts of the DaemonSet's `spec.template.spec` that hold settings. */
 export interface PodSpec {
   [field: string]: unknown;
   containers: Container[];
@@ -17,15 +18,15 @@ interface Container {
 
 export interface Mistake {
   readonly change?: (spec: PodSpec) => void;
-  /** For `helm upgrade --set`, which changes rights and secrets, too. */
+  /** Values for `helm upgrade --set`, which can also change RBAC rules and Secrets. */
   readonly values?: readonly string[];
-  /** The nodes have no room for their state while it is rolled out. */
+  /** Whether the nodes' state volumes are full during the rollout. */
   readonly fillsDisks?: boolean;
-  /** The router can do without, so the rollout goes on. */
+  /** Whether the router tolerates the value, so that the rollout completes. */
   readonly rolls?: boolean;
 }
 
-/** A text: Kubernetes itself removes the pods then, as users may want. */
+/** A misconfiguration to test, or a string that explains why the setting is not tested. */
 export type WrongSetting = string | Mistake;
 
 function containerOf({ containers }: PodSpec): Container {
@@ -56,7 +57,7 @@ const variable = (name: string, value: string, rolls = false): Mistake => ({
   rolls,
 });
 
-/** A folder that only the new pod has. */
+/** Replaces a volume with an emptyDir, which only the new pod can see. */
 const volume = (name: string, rolls = false): Mistake => ({
   change: (spec) => {
     spec.volumes = spec.volumes.map((one) => (one.name === name ? { name, emptyDir: {} } : one));
@@ -75,35 +76,36 @@ const chartValues = (values: Readonly<Record<string, string>>, rolls = false) =>
   );
 
 export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
-  // Other values of the chart are fields below, by the same names.
+  // The remaining chart values correspond to the fields of the same name below.
   ...chartValues({ 'passwordSecret.name': 'other', 'passwordSecret.key': 'other' }),
   ...chartValues({ 'passwordSecret.create': 'false', secondNetwork: 'true' }),
   ...chartValues({ 'cni.binDir': '/opt/cni/other', 'cni.confDir': '/etc/cni/other' }, true),
   ...chartValues({ policies: 'false' }, true),
   podAnnotations: { values: ['podAnnotations.scrape=perhaps'], rolls: true },
 
-  // It contains the services.
+  // This range overlaps the Service CIDR.
   ...variables({ IPALLOC_RANGE: '10.96.0.0/12' }),
   ...variables({ IPALLOC_RANGE6: 'fd00:bad::/64', KUBE_PEERS: '203.0.113.9' }),
   ...variables({ WEAVE_PASSWORD: 'other', WEAVE_MTU: '9', CONN_LIMIT: 'many' }),
   ...variables({ EXPECT_NPC: 'perhaps', NO_MASQ_LOCAL: 'perhaps', HAIRPIN_MODE: 'perhaps' }),
-  // An address of a node.
+  // This address belongs to a node.
   ...variables({ WEAVE_EXPOSE_IP: '198.51.100.3/24' }),
-  // One that this node hasn't got, and a port of the kubelet: the status names what is missing.
+  // A non-local address and the kubelet's port. The router keeps running and reports the problem in
+  // its status.
   ...variables({ WEAVE_HTTP_ADDR: '203.0.113.9:6784', WEAVE_METRICS_ADDR: ':10250' }, true),
   ...variables({ WEAVE_STATUS_ADDR: ':10250' }, true),
   ...variables({ DB_PREFIX: '/elsewhere/weave-net', HOST_ROOT: '/elsewhere', HOSTNAME: 'nobody' }),
   ...variables({ EXTRA_ARGS: '--port=7000', KUBERNETES_SERVICE_HOST: '203.0.113.9' }),
   ...variables({ SECOND_NETWORK: '1' }),
   'no password': variable('WEAVE_PASSWORD', ''),
-  // The cluster of the test doesn't accept it.
+  // The test cluster does not accept this cipher.
   cipher: variable('EXTRA_ARGS', '--cipher=nacl'),
-  // Only the first start of a cluster looks at them.
+  // These settings are only read when the cluster first starts.
   ...variables({ IPALLOC_INIT: 'seed=82:00:00:00:00:99' }, true),
   ...variables({ PASSWORD_SECRET: 'kube-system/absent/password' }, true),
 
   image: ofContainer('image', 'weave-net:absent'),
-  // Nobody can pull it in a test; nodes that have the image need no secret.
+  // Images cannot be pulled in tests. Nodes that already have the image don't need a pull secret.
   imagePullPolicy: ofContainer('imagePullPolicy', 'Always'),
   imagePullSecrets: ofPod('imagePullSecrets', [{ name: 'absent' }], true),
   command: ofContainer('command', ['sleep', '100000']),
@@ -118,7 +120,8 @@ export const WRONG_SETTINGS: Readonly<Record<string, WrongSetting>> = {
   'volume ready': volume('ready', true),
   'volume state': volume('state'),
   'volume run': volume('run'),
-  // The router finds the folders of the container runtime, and remembers its name.
+  // The router discovers the container runtime's directories itself, and has persisted its peer
+  // name.
   'volume cni-bin': volume('cni-bin', true),
   'volume cni-conf': volume('cni-conf', true),
   'volume machine-id': volume('machine-id', true),

@@ -1,4 +1,7 @@
-/** Attached workloads and exposed addresses without a host, for the real routes of workloads/. */
+/**
+ * In-memory fake of workload attachments and exposed addresses, for testing the routes in
+ * workloads/.
+ */
 import type { AttachmentView, ExposureView } from '../../../api/workloads.js';
 import { formatCidr } from '../../../core/ip.js';
 import { parseAddressArguments } from '../../../workloads/addresses/address-arguments.js';
@@ -8,7 +11,9 @@ import type {
   CallOptions,
 } from '../../../workloads/attach-control.js';
 
-/** Checked as the router does; what it would choose is always the same. */
+/**
+ * Parses address arguments as the router does, using `chosen` wherever the router would allocate.
+ */
 function addressesOf(words: readonly string[], chosen: string): readonly string[] {
   return parseAddressArguments(words).map((argument) =>
     argument.kind === 'exact' ? formatCidr(argument.cidr) : chosen,

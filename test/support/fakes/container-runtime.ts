@@ -1,6 +1,6 @@
 /**
- * A container runtime without containers, in this process: it tells which pods run (CRI), and asks
- * its plugins when one starts (NRI), as the reference implementation does.
+ * In-process fake container runtime. It lists pods over CRI and notifies NRI plugins when a pod
+ * starts, like the reference implementation.
  * Source: kubernetes/cri-api; containerd/nri pkg/adaptation.
  */
 import { createServer as createHttpServer } from 'node:http2';
@@ -16,21 +16,21 @@ const PLUGIN_SERVICE = 'nri.pkg.api.v1alpha1.Plugin';
 
 export interface StartAnswer {
   readonly ms: number;
-  /** Why a container must not be created; null: go on. */
+  /** The plugin's reason for rejecting the request, or null if it was accepted. */
   readonly refusal: string | null;
 }
 
 export class ContainerRuntime {
-  /** Those that run. */
+  /** Running pod sandboxes, keyed by ID. */
   readonly sandboxes = new Map<string, Sandbox>();
   readonly #close: (() => void)[] = [];
   readonly #answers = new Map<number, (data: Uint8Array) => void>();
   #plugin: Socket | null = null;
   #call = -1;
-  /** Plugins that have got the list of pods. */
+  /** Number of plugins that have completed synchronisation. */
   plugins = 0;
 
-  /** @param folder of `crio/crio.sock` and `nri/nri.sock`. @param hasNri as on older runtimes. */
+  /** Listens on `crio/crio.sock` in `folder`, and also on `nri/nri.sock` if `hasNri` is set. */
   static async start(folder: string, hasNri: boolean): Promise<ContainerRuntime> {
     const runtime = new ContainerRuntime();
     await runtime.#listenForKubelets(join(folder, 'crio/crio.sock'));
@@ -43,23 +43,23 @@ export class ContainerRuntime {
     this.#plugin?.destroy();
   }
 
-  /** As for a new pod: it is in the list once all plugins have answered. */
+  /** Starts a pod sandbox. CRI lists the sandbox only after the NRI plugin has responded. */
   async run(sandbox: Sandbox): Promise<StartAnswer> {
-    const answer = await this.#ask('RunPodSandbox', sandbox);
+    const answer = await this.#notifyPlugin('RunPodSandbox', sandbox);
     this.sandboxes.set(sandbox.id, sandbox);
     return answer;
   }
 
   createContainer(sandbox: Sandbox): Promise<StartAnswer> {
-    return this.#ask('CreateContainer', sandbox);
+    return this.#notifyPlugin('CreateContainer', sandbox);
   }
 
   async stop(sandbox: Sandbox): Promise<void> {
     this.sandboxes.delete(sandbox.id);
-    await this.#ask('StopPodSandbox', sandbox);
+    await this.#notifyPlugin('StopPodSandbox', sandbox);
   }
 
-  async #ask(method: string, sandbox: Sandbox): Promise<StartAnswer> {
+  async #notifyPlugin(method: string, sandbox: Sandbox): Promise<StartAnswer> {
     if (this.#plugin === null) return { ms: 0, refusal: null };
     const startedMs = performance.now();
     const reply = new Message(await this.#callPlugin(method, encodeMessage([1, podOf(sandbox)])));
@@ -112,7 +112,10 @@ export class ContainerRuntime {
       const parts: Buffer[] = [];
       stream.on('data', (part: Buffer) => parts.push(part));
       stream.on('end', () => {
-        const message = this.#tell(method ?? '', new Message(Buffer.concat(parts).subarray(5)));
+        const message = this.#handleCriRequest(
+          method ?? '',
+          new Message(Buffer.concat(parts).subarray(5)),
+        );
         const prefix = Buffer.alloc(5);
         prefix.writeUInt32BE(message.length, 1);
         stream.respond({ ':status': 200 }, { waitForTrailers: true });
@@ -124,7 +127,7 @@ export class ContainerRuntime {
     this.#close.push(() => server.close());
   }
 
-  #tell(method: string, question: Message): Uint8Array {
+  #handleCriRequest(method: string, question: Message): Uint8Array {
     if (method === 'ListPodSandbox') {
       const items = [...this.sandboxes.values()].map(({ id, uid, name, namespace }) => {
         const metadata = encodeMessage([1, name], [2, uid], [3, namespace]);

@@ -1,29 +1,31 @@
 /**
- * Docker's API on a Unix socket, as far as it is asked for, over containers that the test makes.
+ * Fake Docker Engine API on a Unix socket. It implements only the endpoints that the router uses.
  */
 import { createServer, type Server, type ServerResponse } from 'node:http';
 
 export interface FakeContainer {
   readonly id: string;
   readonly name: string;
-  /** Of its main process; 0 while it does not run. */
+  /** PID of the container's main process, or 0 if it is not running. */
   pid: number;
   readonly hostname?: string;
   readonly domainname?: string;
   readonly labels?: Readonly<Record<string, string>>;
-  /** What other containers call it by `--link`, as the list of containers has it. */
+  /** The container's `--link` aliases, in the format of the container list. */
   readonly links?: readonly string[];
 }
 
 export class FakeEngine {
   readonly containers: FakeContainer[] = [];
-  /** Status of all answers; null: as it should be. */
+  /** If set, every request fails with this HTTP status. */
   failure: number | null = null;
   readonly #server: Server;
   readonly #streams = new Set<ServerResponse>();
 
   private constructor() {
-    this.#server = createServer((request, response) => this.#answer(request.url ?? '', response));
+    this.#server = createServer((request, response) =>
+      this.#handleRequest(request.url ?? '', response),
+    );
   }
 
   static async start(socketPath: string): Promise<FakeEngine> {
@@ -32,13 +34,15 @@ export class FakeEngine {
     return engine;
   }
 
-  /** The container's process has ended; who follows the events is told. */
+  /** Marks the container as exited and sends a `die` event to subscribers. */
   die(container: FakeContainer): void {
     container.pid = 0;
-    this.#tell('die', container);
+    this.#emit('die', container);
   }
 
-  /** Events of this time are lost, as by a restart of the engine. */
+  /**
+   * Closes all event streams, as an engine restart would. Events are lost until clients reconnect.
+   */
   dropStreams(): void {
     for (const stream of this.#streams) stream.destroy();
     this.#streams.clear();
@@ -49,12 +53,12 @@ export class FakeEngine {
     this.#server.closeAllConnections();
   }
 
-  #tell(action: string, { id }: FakeContainer): void {
+  #emit(action: string, { id }: FakeContainer): void {
     const event = { Type: 'container', Action: action, Actor: { ID: id } };
     for (const stream of this.#streams) stream.write(`${JSON.stringify(event)}\n`);
   }
 
-  #answer(url: string, response: ServerResponse): void {
+  #handleRequest(url: string, response: ServerResponse): void {
     if (this.failure !== null) {
       response.writeHead(this.failure).end('{"message":"as the test has it"}');
       return;

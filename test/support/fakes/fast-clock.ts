@@ -1,19 +1,19 @@
 /**
- * Loaded before a router's program, this makes time of its main thread pass faster, so that a test
- * sees in seconds what the router does after minutes. The data plane's threads keep real time, and
- * so does what people read. Threads that must tell a sign of life by the main thread's time would
- * seem silent: run such a router without names.
+ * Preload module that speeds up the clock of a router's main thread, so that tests can observe
+ * minutes of behaviour in seconds. Worker threads and the wall clock are unaffected. Run the router
+ * with DNS disabled, or its DNS thread would appear to miss heartbeats.
  *
  *   node --import 'file:///…/fast-clock.js?rate=10' router
  */
 import { isMainThread } from 'node:worker_threads';
 
 /**
- * How long external programs of the host's network may take (run-program.ts): they do not hurry.
+ * The timeout for external commands in run-program.ts. It is not scaled, because those commands run
+ * in real time.
  */
 const PROGRAM_LIMIT_MS = 20_000;
 
-/** For the environment of a router. */
+/** Returns the environment variables that make a router's clock run `rate` times faster. */
 export function fasterClock(rate: number): Record<string, string> {
   return { NODE_OPTIONS: `--import=${import.meta.url}?rate=${rate}` };
 }
@@ -24,7 +24,7 @@ function speedUp(rate: number): void {
   performance.now = () => startMs + (realNow() - startMs) * rate;
   const { setTimeout: realTimeout, setInterval: realInterval } = globalThis;
   const scaled = (ms = 0): number => (ms === PROGRAM_LIMIT_MS ? ms : ms / rate);
-  // The originals carry a symbol for promisify, which the rest of the program never asks for.
+  // The replacements lack the `util.promisify.custom` symbol, which the router never uses.
   globalThis.setTimeout = ((run: () => void, ms?: number, ...args: []) =>
     realTimeout(run, scaled(ms), ...args)) as typeof setTimeout;
   globalThis.setInterval = ((run: () => void, ms?: number, ...args: []) =>

@@ -1,4 +1,4 @@
-/** An allocator without peers for tests of the API: counts upwards and records what was asked. */
+/** Fake IP allocator for API tests. It allocates sequential addresses and records each call. */
 
 import { RequestError } from '../../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../core/ip.js';
@@ -21,7 +21,7 @@ export class FakeIpam implements IpamControl {
   owned = new Map<string, Cidr[]>();
   findings: IpamFinding[] = [];
   calls: string[] = [];
-  /** Nothing is granted while this is set; requests end when their client goes. */
+  /** Whether requests block until the client cancels them. */
   waits = false;
   /** Thrown by the next allocate, claim or takeOver. */
   failure: Error | null = null;

@@ -1,7 +1,8 @@
 /**
- * An API server with the objects that we follow, in this process but listening in a namespace:
- * lists in pages, watches with bookmarks, versions that are too old (410), writes that hold for one
- * version (409), refusals (403), silence, absence and restart. Source: Kubernetes API concepts.
+ * In-process fake Kubernetes API server that can listen in another network namespace. It supports
+ * paginated lists, watches with bookmarks, expired resource versions (410), write conflicts (409),
+ * authorisation failures (403), hangs and restarts.
+ * Source: Kubernetes API concepts.
  */
 import { createServer, type IncomingMessage, type Server, type ServerResponse } from 'node:http';
 import { createServer as createTlsServer } from 'node:https';
@@ -17,7 +18,7 @@ export interface StoredObject {
   };
 }
 
-/** What policies are made of. */
+/** The resource kinds that network policy enforcement watches. */
 export type PolicyKind = 'pods' | 'namespaces' | 'networkpolicies';
 export type ApiKind =
   | PolicyKind
@@ -52,14 +53,14 @@ interface Watch {
 }
 
 export interface KubernetesApiOptions {
-  /** Name of the namespace; absent: this one. */
+  /** Network namespace to listen in. Defaults to the current one. */
   readonly netns?: string;
-  /** PEM; absent: without TLS. */
+  /** PEM key and certificate. If omitted, the server uses plain HTTP. */
   readonly tls?: { readonly key: string; readonly cert: string };
   readonly port?: number;
 }
 
-/** A write as it came. */
+/** A PATCH request as received by the server. */
 export interface SeenPatch {
   readonly path: string;
   readonly type: string | undefined;
@@ -73,23 +74,23 @@ export class KubernetesApi {
   readonly #watches = new Set<Watch>();
   #events: ApiEvent[] = [];
   #version = 1;
-  /** Events up to this one are forgotten. */
+  /** Resource version up to which events have been discarded. */
   #compacted = 0;
   #server: Server | null = null;
   #port = 0;
   #bookmarks: NodeJS.Timeout | null = null;
-  /** Answered with 403 while set. */
+  /** Resource kind for which requests fail with 403. */
   forbidden: ApiKind | null = null;
-  /** So many patches are answered with 403. */
+  /** Number of upcoming PATCH requests to reject with 403. */
   patchRefusals = 0;
   readonly patches: SeenPatch[] = [];
-  /** Their messages, each after its reason. */
+  /** Kubernetes Events that clients have posted, as `reason: message`. */
   readonly events: string[] = [];
-  /** Takes requests and answers none. */
+  /** Whether the server accepts requests but never responds. */
   isSilent = false;
-  /** Called before each write, e.g. for another one in between. */
+  /** Hook that runs before each PUT or POST, for example to simulate a concurrent write. */
   beforeWrite: () => void = () => {};
-  /** Requests of each form, e.g. `list pods`. */
+  /** Log of received requests, such as `list pods`. */
   readonly requests: string[] = [];
 
   private constructor(options: KubernetesApiOptions) {
@@ -104,7 +105,7 @@ export class KubernetesApi {
     return api;
   }
 
-  /** As seen from the namespace. */
+  /** The server's URL inside its network namespace. */
   get url(): string {
     return `${this.#options.tls === undefined ? 'http' : 'https'}://127.0.0.1:${this.#port}`;
   }
@@ -113,7 +114,7 @@ export class KubernetesApi {
     return this.#server !== null;
   }
 
-  /** Listens, the second time at the same port. */
+  /** Starts listening. After a restart, the server reuses the same port. */
   up(): void {
     if (this.#server !== null) return;
     const answer = (request: IncomingMessage, response: ServerResponse): void => {
@@ -125,7 +126,8 @@ export class KubernetesApi {
     };
     const { netns, tls } = this.#options;
     const server = tls === undefined ? createServer(answer) : createTlsServer(tls, answer);
-    // Without a host the socket is made at once, inside the namespace.
+    // Without a host argument, Node creates the socket synchronously, and therefore inside the
+    // namespace.
     const listen = (): unknown => server.listen(this.#port);
     if (netns === undefined) listen();
     else withNetns(`/run/netns/${netns}`, listen);
@@ -136,7 +138,7 @@ export class KubernetesApi {
     this.#bookmarks.unref();
   }
 
-  /** Nobody listens any more and all connections are cut. */
+  /** Stops listening and closes all connections. */
   down(): void {
     if (this.#bookmarks !== null) clearInterval(this.#bookmarks);
     this.#server?.close();
@@ -145,7 +147,7 @@ export class KubernetesApi {
     this.#watches.clear();
   }
 
-  /** Adds or replaces. */
+  /** Creates or replaces an object and notifies watchers. */
   put(kind: ApiKind, object: StoredObject): StoredObject {
     const objects = this.#of(kind);
     const key = keyOf(object);
@@ -174,7 +176,7 @@ export class KubernetesApi {
     return [...this.#of(kind).values()];
   }
 
-  /** Watches from an older version than now get 410. */
+  /** Discards the event history, so that watches from older resource versions fail with 410. */
   compact(): void {
     this.#compacted = this.#version;
     this.#events = [];
@@ -184,7 +186,7 @@ export class KubernetesApi {
     return this.#watches.size;
   }
 
-  /** Cuts all watches without an error. */
+  /** Closes all watches cleanly. */
   endWatches(): void {
     for (const { response } of this.#watches) response.end();
     this.#watches.clear();
@@ -248,7 +250,7 @@ export class KubernetesApi {
     reply(response, {});
   }
 
-  /** One object: GET, PUT and POST. */
+  /** Handles GET, PUT and POST for a single object. */
   #answerOne(method: string, path: string, body: string, response: ServerResponse): void {
     const isCreate = method === 'POST';
     const at = path.lastIndexOf('/');

@@ -1,4 +1,6 @@
-/** The API's view of a name service that has a table and nothing else: no server, no engines. */
+/**
+ * Fake DNS service for API tests. It has a real name table, but no DNS server or container engine.
+ */
 
 import type { ReportDns } from '../../../api/report.js';
 import { parsePeerName } from '../../../core/peer-name.js';
@@ -19,7 +21,7 @@ export class FakeNames implements NamesControl {
     },
   );
   readonly domain = 'weave.local.';
-  /** Asked for with check-alive. */
+  /** IDs of the containers that were registered with `check-alive`. */
   readonly checked: string[] = [];
 
   address(): string {
@@ -79,7 +81,7 @@ export class FakeNames implements NamesControl {
     });
   }
 
-  /** `name data container`, sorted. */
+  /** Returns the local records as sorted `name data container` lines. */
   live(): string[] {
     return this.names
       .own()

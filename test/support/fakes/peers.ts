@@ -1,4 +1,6 @@
-/** Peer commands and membership without a mesh, for the real routes of router/peers/. */
+/**
+ * Fakes for peer and membership commands, for testing the routes in router/peers/ without a mesh.
+ */
 import type { JoinTokenReply, JoinTokenRequest } from '../../../api/join-token-request.js';
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../../api/members.js';
 import type { PingReply, PingTarget } from '../../../api/ping.js';
@@ -9,7 +11,7 @@ import type { RemovedPeer } from '../../../router/peers/remove-peer.js';
 import type { PeerControl } from '../../../router/peers/routes.js';
 import type { FakeIpam } from './ipam.js';
 
-/** @returns the line for a bad target, null for a good one. */
+/** Returns the error message for an invalid target, or null if it is valid. */
 function parseTarget(text: string): string | null {
   try {
     parseTargetAddress(text);

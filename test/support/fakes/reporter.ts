@@ -1,4 +1,4 @@
-/** A reporter that answers the real status routes from a plain report. */
+/** Fake reporter that serves a fixed report to the real status routes. */
 import type { Report } from '../../../api/report.js';
 import type { ProbeResult } from '../../../router/report/readiness.js';
 import type { ReportControl } from '../../../router/report/routes.js';

@@ -1,4 +1,7 @@
-/** Randomness that a test dictates: the id and the key of a recorded run, and then noise. */
+/**
+ * Deterministic random source that returns the ID and key of a recorded session, and then filler
+ * bytes.
+ */
 import type { Random } from '../../../core/random.js';
 
 const NOISE = 0x5a;

@@ -1,21 +1,21 @@
 /**
- * Moves test traffic inside a namespace; started by the lab with `ip netns exec`. Each verb prints
- * one JSON object on stdout when it is done.
+ * Traffic generator that the lab runs inside a network namespace. Each command prints one JSON
+ * object to stdout when it finishes.
  *
- *   receive PORT[,PORT…]                 a TCP stream on each: {bytes, sha256}
- *   send HOST PORT[,PORT…] BYTES         a stream of BYTES to each: {bytes, sha256, ms}
- *   collect PORT GROUP|- MILLISECONDS    UDP payloads that arrived: {payloads: {text: times}}
- *   scatter HOST PORT COUNT PREFIX       COUNT payloads PREFIX-0…: {sent}
- *   stream GROUP PORT BYTES PER_SECOND   UDP payloads to a group, until it is killed
- *   listen GROUP PORT MILLISECONDS       joins, then leaves: {firstMs, datagrams, …}
- *   echo PORT                            UDP over IPv4 and IPv6, until it is killed
- *   sizes HOST PORT FROM TO STEP         UDP payloads echoed: {sizes, resent, missing, changed}
- *   groups HOST PORT                     UDP sent in groups: {sent, resent, changed, misplaced}
- *   number HOST PORT FLOWS COUNT         COUNT numbered UDP payloads on each of FLOWS: {sent}
- *   order PORT MILLISECONDS              of those, until silence: {flows, received, backwards}
- *   garbage HOST PORT COUNT SEED         bad bytes on TCP and UDP: {tcp, udp}
- *   knock HOST PORT VERSION MILLISECONDS a router's handshake without its password: {received}
- *   segments DEVICE MAC BYTES COUNT      large TCP frames to be cut into BYTES: {sent}
+ *   receive PORT[,PORT…]                 receives a TCP stream per port: {bytes, sha256}
+ *   send HOST PORT[,PORT…] BYTES         sends BYTES to each port: {bytes, sha256, ms}
+ *   collect PORT GROUP|- COUNT PREFIX    counts UDP payloads: {payloads: {text: times}}
+ *   scatter HOST PORT COUNT PREFIX       sends COUNT payloads PREFIX-0…: {sent}
+ *   stream GROUP PORT BYTES PER_SECOND   sends UDP to a multicast group until killed
+ *   listen GROUP PORT MILLISECONDS       joins a group, then leaves: {firstMs, datagrams, …}
+ *   echo PORT                            echoes UDP over IPv4 and IPv6 until killed
+ *   sizes HOST PORT FROM TO STEP         tests UDP sizes: {sizes, resent, missing, changed}
+ *   groups HOST PORT                     sends GSO batches: {sent, resent, changed, misplaced}
+ *   number HOST PORT FLOWS COUNT         sends COUNT numbered datagrams per flow: {sent}
+ *   order PORT MILLISECONDS              checks their order: {flows, received, backwards}
+ *   garbage HOST PORT COUNT SEED         sends malformed TCP and UDP data: {tcp, udp}
+ *   knock HOST PORT VERSION MILLISECONDS starts a handshake without the password: {received}
+ *   segments DEVICE MAC BYTES COUNT      sends TCP GSO frames with segment size BYTES: {sent}
  */
 import { createHash, randomBytes } from 'node:crypto';
 import { createSocket, type Socket as UdpSocket } from 'node:dgram';
@@ -27,13 +27,13 @@ import { sendNumbers, watchOrder } from '../traffic/udp-order.js';
 import { echo, sizes } from '../traffic/udp-sizes.js';
 
 const CHUNK_BYTES = 1024 * 1024;
-/** A receiver that is still starting refuses; a path that is still forming drops. */
+/** Connections are retried, because the receiver or the overlay path may not be ready yet. */
 const CONNECT_ATTEMPTS = 100;
 const CONNECT_RETRY_MS = 100;
-/** After this time without a datagram none is doubled, or none comes any more. */
-const DOUBLES_MS = 500;
+/** How long to keep listening for duplicates after all expected datagrams have arrived. */
+const DUPLICATE_WAIT_MS = 500;
 const LOST_MS = 60_000;
-/** Pause between scattered datagrams, so that no socket buffer on the way overflows. */
+/** Delay between datagrams, to avoid overflowing socket buffers. */
 const SCATTER_PAUSE_MS = 2;
 
 function print(result: object): void {
@@ -45,7 +45,7 @@ interface Stream {
   readonly sha256: string;
 }
 
-/** Several streams at once count as one. */
+/** Runs one stream per port concurrently and combines the results. */
 async function together(ports: string, work: (port: number) => Promise<Stream>): Promise<Stream> {
   const streams = await Promise.all(ports.split(',').map((port) => work(Number(port))));
   const bytes = streams.reduce((sum, stream) => sum + stream.bytes, 0);
@@ -63,7 +63,8 @@ function receive(port: number): Promise<Stream> {
       });
       socket.on('error', reject);
       socket.on('end', () => {
-        // The sender counts its time until this answer, so buffers on the way do not count as sent.
+        // The sender stops its timer on this reply, so data that is still buffered doesn't count as
+        // delivered.
         socket.end('done');
         server.close();
         resolve({ bytes, sha256: hash.digest('hex') });
@@ -92,7 +93,7 @@ async function send(host: string, port: number, totalBytes: number): Promise<Str
   const socket = await dial(host, port);
   const failed = new Promise<never>((_resolve, reject) => socket.once('error', reject));
   const hash = createHash('sha256');
-  // Different bytes in every chunk: a lost, doubled or swapped one changes the hash.
+  // Stamp each chunk with its offset, so that loss, duplication or reordering changes the hash.
   const pattern = seededBytes(totalBytes, CHUNK_BYTES);
   for (let sent = 0; sent < totalBytes; ) {
     const chunk = Buffer.from(pattern.subarray(0, Math.min(CHUNK_BYTES, totalBytes - sent)));
@@ -119,9 +120,9 @@ function openUdp(port: number): Promise<UdpSocket> {
 }
 
 /**
- * Counts datagrams by their text, until `count` different ones have come and doubles had time to
- * follow, or nothing more comes.
- * @param own beginning of texts that do not count: a host hears its own broadcasts.
+ * Counts datagrams by payload. Stops shortly after `count` distinct payloads have arrived, or after
+ * a long silence.
+ * @param own Prefix of payloads to ignore, because a host receives its own broadcasts.
  */
 async function collect(port: number, group: string, count: number, own: string): Promise<void> {
   const payloads = new Map<string, number>();
@@ -137,7 +138,7 @@ async function collect(port: number, group: string, count: number, own: string):
   console.error('listening');
   const isOver = (): boolean => {
     const quietMs = performance.now() - lastMs;
-    return quietMs > (payloads.size >= count ? DOUBLES_MS : LOST_MS);
+    return quietMs > (payloads.size >= count ? DUPLICATE_WAIT_MS : LOST_MS);
   };
   while (!isOver()) await delay(50);
   socket.close();
@@ -156,7 +157,7 @@ async function scatter(host: string, port: number, count: number, prefix: string
   print({ sent: count });
 }
 
-/** Sends all that a router needs to continue, and counts the bytes that come back. */
+/** Sends a protocol header and a public key to a router, and counts the bytes received in reply. */
 async function knock(host: string, port: number, version: number, ms: number): Promise<void> {
   const socket = await dial(host, port);
   let received = 0;
@@ -164,7 +165,7 @@ async function knock(host: string, port: number, version: number, ms: number): P
     received += chunk.length;
   });
   socket.write(Buffer.from([...Buffer.from('weave'), 1, version]));
-  // Any bytes are a public key.
+  // Any 32 bytes are a valid public key.
   socket.write(Buffer.from([1, ...randomBytes(32)]));
   await delay(ms);
   socket.destroy();
@@ -178,7 +179,7 @@ async function garbage(host: string, port: number, count: number, seed: number):
     const input = garbageInput(seed + index);
     await new Promise((resolve) => udp.send(input.subarray(0, 1400), port, host, resolve));
     if (index % 8 !== 0) continue;
-    // Few of them by TCP: the router admits only a limited number of new connections a second.
+    // Send only every eighth input over TCP, because the router rate-limits new connections.
     const socket = connect({ host, port });
     socket.on('error', () => {});
     socket.resume().end(input);
@@ -214,7 +215,7 @@ const verbs: Readonly<Record<string, () => Promise<void>>> = {
   order: async () => print(await watchOrder(number(0), number(1))),
   sizes: () => sizes(text(0), number(1), { from: number(2), to: number(3), step: number(4) }),
   groups: async () => {
-    // Loaded here, since most verbs need no system calls.
+    // Imported lazily, because most commands don't need the native system call bindings.
     const { exchangeGroups } = await import('../traffic/udp-groups.js');
     print(await exchangeGroups(text(0), number(1)));
   },

@@ -1,7 +1,7 @@
 /**
- * Starts routers with the rights that systemd gives them on a host: capabilities, system calls,
- * address families and namespaces as `deploy/weave.service` says, and a disk that is read-only but
- * for its state. So each end-to-end test is one of what people install.
+ * Starts routers in the same sandbox that systemd applies in production. Capabilities, system
+ * calls, address families and namespaces are restricted as in `deploy/weave.service`, and the root
+ * file system is read-only except for the state directory.
  * Source: systemd.exec(5), seccomp_rule_add(3), linux/sched.h.
  */
 import { spawnSync } from 'node:child_process';
@@ -32,24 +32,24 @@ const NAMESPACES: Readonly<Record<string, number>> = {
   pid: 0x2000_0000,
   net: 0x4000_0000,
 };
-/** Its functions are found like those of the C library. */
-const FOR_ALL = 0x102;
+/** RTLD_NOW | RTLD_GLOBAL, so that the library's symbols resolve like those of libc. */
+const DLOPEN_FLAGS = 0x102;
 const EQUAL = 4;
 const MASKED_EQUAL = 7;
 
-/** Of one argument of a system call: which, how it is compared, the numbers. */
+/** A seccomp comparison on one system call argument: its index, the operator and two operands. */
 type Condition = readonly [at: number, comparison: number, a: number, b: number];
 
 const unit = readFileSync(join(projectRoot, 'deploy/weave.service'), 'utf8');
 
-/** @returns the words of a setting. */
+/** Returns the space-separated values of a setting in the unit file. */
 function setting(name: string): string[] {
   const value = new RegExp(`^${name}=(.*)$`, 'm').exec(unit)?.[1];
   if (value === undefined) throw new Error(`deploy/weave.service has no ${name}`);
   return value.split(' ');
 }
 
-/** @returns names of system calls. `@name` is a set of systemd's. */
+/** Returns the system calls that the unit allows, with systemd's `@name` groups expanded. */
 function allowedCalls(): Set<string> {
   const { stdout, error } = spawnSync('systemd-analyze', ['syscall-filter'], { encoding: 'utf8' });
   if (error !== undefined) return new Set();
@@ -83,13 +83,16 @@ function conditions(call: string): readonly (Condition | null)[] {
   }
 }
 
-/** `/run` and `/tmp` may be file systems of their own, which stay as they are. */
+/**
+ * Remounts the root file system read-only, except for `$0`. Separate mounts such as `/run` are
+ * unaffected.
+ */
 const READ_ONLY = 'mount --rbind "$0" "$0" && mount -o remount,bind,ro / && cd "$PWD" && exec "$@"';
 
 /**
- * @param folder the only one on this disk that the program can write to.
- * @param unsupported system calls that this host doesn't support, e.g. of its file system.
- * @returns the beginning of a command that runs a program of Node.
+ * Returns a command prefix that runs a Node script in the service's sandbox.
+ * @param folder The only writable directory on the root file system.
+ * @param unsupported System calls that fail with EINVAL, to simulate a host that lacks them.
  */
 export function asService(folder: string, unsupported: readonly string[] = []): string[] {
   const capabilities = setting('CapabilityBoundingSet').map((name) => name.replace('CAP_', '+'));
@@ -104,7 +107,7 @@ export function asService(folder: string, unsupported: readonly string[] = []): 
   ];
 }
 
-/** Writes the filter as the kernel takes it. */
+/** Compiles the seccomp filter to BPF and writes it to `path`. */
 function writeFilter(path: string, unsupported: readonly string[]): void {
   const calls = allowedCalls();
   // Without systemd-analyze there is no list of system calls, and the router runs unfiltered.
@@ -112,7 +115,7 @@ function writeFilter(path: string, unsupported: readonly string[]): void {
   const dlopen = declare<(library: string, flags: number) => number>(
     'uintptr_t dlopen(const char*, int)',
   );
-  if (dlopen('libseccomp.so.2', FOR_ALL) === 0) throw new Error('libseccomp is missing');
+  if (dlopen('libseccomp.so.2', DLOPEN_FLAGS) === 0) throw new Error('libseccomp is missing');
   const init = declare<(action: number) => number>('uintptr_t seccomp_init(uint32_t)');
   const numberOf = declare<(name: string) => number>(
     'int seccomp_syscall_resolve_name(const char*)',
@@ -126,9 +129,10 @@ function writeFilter(path: string, unsupported: readonly string[]): void {
   const filter = init(refuse(constants.errno.EPERM));
   for (const call of calls) {
     const number = numberOf(call);
-    // Of other architectures.
+    // Skip system calls that don't exist on this architecture.
     if (number < 0) continue;
-    // Its arguments are in memory, where no filter looks. The C library falls back to `clone`.
+    // seccomp cannot inspect the arguments of clone3, so return ENOSYS to make libc fall back to
+    // `clone`.
     const fault = call === 'clone3' ? constants.errno.ENOSYS : constants.errno.EINVAL;
     const isAllowed = call !== 'clone3' && !unsupported.includes(call);
     const action = isAllowed ? ALLOW : refuse(fault);

@@ -1,7 +1,6 @@
 /**
- * An underlay cable that loses, reorders and delays, for kernels without netem: a process that
- * holds a TAP device in each of two namespaces and passes frames between them. Ends when it is
- * killed.
+ * Emulates a link with packet loss, reordering and delay on kernels without netem. The process
+ * forwards frames between TAP devices in two namespaces until it is killed.
  *
  *   node bad-cable.js NETNS_A NETNS_B DEVICE SEED LOSS_PERCENT REORDER_PERCENT DELAY_MS
  */
@@ -13,16 +12,19 @@ import { PollSet } from '../../../sys/poll.js';
 import { SeededNumbers } from '../traffic/garbage.js';
 
 const FRAME_BYTES = 2048;
-/** Frames of one direction that may be late at a time. */
+/** Maximum number of frames held back for reordering in each direction. */
 const MAX_LATE = 8;
-/** A late frame waits for this many others at most, and this long if none come. */
+/**
+ * A held frame is released after at most LATE_BY other frames, or after LATE_MS if the link is
+ * idle.
+ */
 const LATE_BY = 12;
 const LATE_MS = 3;
 const BURST = 64;
 
 interface Late {
   readonly bytes: Uint8Array;
-  /** Frames that still go first. */
+  /** Number of frames to forward before this one is released. */
   left: number;
 }
 
@@ -36,9 +38,9 @@ const numbers = new SeededNumbers(Number(seed));
 const taps = [netnsA, netnsB].map((netns) =>
   withNetns(`/run/netns/${netns}`, () => Tap.open({ name: device })),
 );
-/** By direction. BOUNDED by MAX_LATE each. */
+/** Frames held back for reordering, per direction. BOUNDED by MAX_LATE. */
 const late: Late[][] = [[], []];
-/** What is on its way, by direction. */
+/** Frames in the delay queue, per direction. */
 const delayed: { readonly bytes: Uint8Array; readonly atMs: number }[][] = [[], []];
 const delayMs = Number(delay);
 const frame = new Memory(FRAME_BYTES);
@@ -48,7 +50,7 @@ function happens(percent: number): boolean {
   return numbers.below(10_000) < percent * 100;
 }
 
-/** Sends late frames whose time has come. @param all those of the direction, come what may. */
+/** Releases the held frames that are due, or all of them if `all` is set. */
 function release(direction: number, all: boolean): void {
   const waiting = late[direction] as Late[];
   for (let i = 0; i < waiting.length; ) {
@@ -83,7 +85,7 @@ function writeDelayed(direction: number): void {
   }
 }
 
-/** Passes what waits, a burst at most. */
+/** Forwards up to BURST pending frames in one direction. */
 function pass(direction: number): void {
   const waiting = late[direction] as Late[];
   for (let count = 0; count < BURST; count++) {

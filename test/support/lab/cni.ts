@@ -1,4 +1,4 @@
-/** A CNI runtime for tests: calls the plugin as the specification says, with pods of a lab. */
+/** Minimal CNI runtime that invokes plugins for lab pods according to the CNI specification. */
 
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -9,7 +9,7 @@ import type { Host } from './host.js';
 
 const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 export const WEAVE_NET = join(distRoot, 'cni/plugin/weave-net.js');
-/** Of the Debian package containernetworking-plugins. */
+/** Directory where Debian's containernetworking-plugins package installs its plugins. */
 export const DEBIAN_PLUGINS = '/usr/lib/cni';
 const CALL_TIMEOUT_MS = 120_000;
 
@@ -29,11 +29,11 @@ export interface CniResult {
 
 export interface CniAnswer {
   readonly exitCode: number;
-  /** null: printed nothing. */
+  /** The plugin's parsed output, or null if it printed nothing. */
   readonly result: CniResult | null;
 }
 
-/** One pod: a namespace and the id that its runtime gave it. */
+/** A pod's container ID and network namespace. */
 export interface Pod {
   readonly id: string;
   readonly netns: string;
@@ -61,7 +61,7 @@ export class CniRuntime {
   readonly #host: Host;
   readonly #argv: readonly string[];
 
-  /** @param argv how the plugin is started; its name says which of both it is. */
+  /** Creates a runtime for the host. `argv` is the command that starts the plugin. */
   constructor(host: Host, argv: readonly string[] = [process.execPath, WEAVE_NET]) {
     this.#host = host;
     this.#argv = argv;
@@ -72,7 +72,7 @@ export class CniRuntime {
     return { id: `${label}-id`, netns };
   }
 
-  /** @param config is laid over the simplest one. */
+  /** Invokes the plugin. `config` is merged into a minimal network configuration. */
   async call(
     command: string,
     pod: Pod | null,
@@ -91,7 +91,7 @@ export class CniRuntime {
     };
   }
 
-  /** A call that must succeed. */
+  /** Invokes the plugin and throws if it fails. */
   async ok(
     command: string,
     pod: Pod | null,
@@ -103,22 +103,25 @@ export class CniRuntime {
   }
 }
 
-/** The first address without its prefix. */
+/** Returns the first IP address in a CNI result, without its prefix length. */
 export const addressOf = (result: CniResult): string =>
   (result.ips?.[0]?.address ?? result.ip4?.ip ?? '').split('/')[0] as string;
 
-/** One plugin of a list, as the configuration of a network has it. */
+/** One entry in the `plugins` list of a network configuration. */
 export interface ChainedPlugin {
   readonly type: string;
   readonly capabilities?: Readonly<Record<string, boolean>>;
   readonly [key: string]: unknown;
 }
 
-/** A list of plugins, run as the specification's section 3 says, on the host they change. */
+/**
+ * Runs a plugin chain in a host's network namespace, as described in section 3 of the CNI
+ * specification.
+ */
 export class CniChain {
   readonly #host: Host;
   readonly #plugins: readonly ChainedPlugin[];
-  /** What each pod was given. */
+  /** The ADD result for each pod, keyed by container ID. */
   readonly #results = new Map<string, CniResult>();
 
   constructor(host: Host, plugins: readonly ChainedPlugin[]) {
@@ -126,7 +129,7 @@ export class CniChain {
     this.#plugins = plugins;
   }
 
-  /** Plugins of Debian that are not there. */
+  /** Paths of the third-party plugins in the chain that are not installed. */
   get missing(): string[] {
     assertDeclared('cni-plugins');
     const others = this.#plugins.filter(({ type }) => type !== 'weave-net');
@@ -134,30 +137,30 @@ export class CniChain {
     return files.filter((file) => !existsSync(file));
   }
 
-  /** @param wishes by the capability they are for. @throws Error with what a plugin said */
-  async add(pod: Pod, wishes: Readonly<Record<string, unknown>> = {}): Promise<CniResult> {
+  /** Runs ADD on each plugin and returns the final result. Throws if a plugin fails. */
+  async add(pod: Pod, runtimeArgs: Readonly<Record<string, unknown>> = {}): Promise<CniResult> {
     let result: CniResult | undefined;
     for (const plugin of this.#plugins) {
-      result = (await this.#run('ADD', pod, plugin, wishes, result)) ?? undefined;
+      result = (await this.#run('ADD', pod, plugin, runtimeArgs, result)) ?? undefined;
     }
     this.#results.set(pod.id, result as CniResult);
     return result as CniResult;
   }
 
-  async check(pod: Pod, wishes: Readonly<Record<string, unknown>> = {}): Promise<void> {
+  async check(pod: Pod, runtimeArgs: Readonly<Record<string, unknown>> = {}): Promise<void> {
     for (const plugin of this.#plugins) {
-      await this.#run('CHECK', pod, plugin, wishes, this.#results.get(pod.id));
+      await this.#run('CHECK', pod, plugin, runtimeArgs, this.#results.get(pod.id));
     }
   }
 
-  async del(pod: Pod, wishes: Readonly<Record<string, unknown>> = {}): Promise<void> {
+  async del(pod: Pod, runtimeArgs: Readonly<Record<string, unknown>> = {}): Promise<void> {
     for (const plugin of this.#plugins.toReversed()) {
-      await this.#run('DEL', pod, plugin, wishes, this.#results.get(pod.id));
+      await this.#run('DEL', pod, plugin, runtimeArgs, this.#results.get(pod.id));
     }
   }
 
-  /** What libcni keeps of a pod, as its file. @returns name and text. */
-  cacheOf(pod: Pod, wishes: Readonly<Record<string, unknown>>): readonly [string, string] {
+  /** Returns the name and contents of the cache file that libcni would write for the pod. */
+  cacheOf(pod: Pod, runtimeArgs: Readonly<Record<string, unknown>>): readonly [string, string] {
     const config = { cniVersion: '1.0.0', name: 'weave', plugins: this.#plugins };
     const kept = {
       kind: 'cniCacheV1',
@@ -167,7 +170,7 @@ export class CniChain {
       config: Buffer.from(JSON.stringify(config)).toString('base64'),
       netns: `/run/netns/${pod.netns}`,
       cniArgs: [['K8S_POD_NAME', 'a']],
-      capabilityArgs: wishes,
+      capabilityArgs: runtimeArgs,
       result: this.#results.get(pod.id),
     };
     return [`weave-${pod.id}-eth0`, JSON.stringify(kept)];
@@ -177,11 +180,11 @@ export class CniChain {
     command: string,
     pod: Pod,
     { capabilities = {}, ...plugin }: ChainedPlugin,
-    wishes: Readonly<Record<string, unknown>>,
+    runtimeArgs: Readonly<Record<string, unknown>>,
     prevResult: CniResult | undefined,
   ): Promise<CniResult | null> {
     const { lab, netns } = this.#host;
-    const granted = Object.entries(wishes).filter(([name]) => capabilities[name] === true);
+    const granted = Object.entries(runtimeArgs).filter(([name]) => capabilities[name] === true);
     const config = {
       cniVersion: '1.0.0',
       name: 'weave',
@@ -189,9 +192,9 @@ export class CniChain {
       ...(granted.length === 0 ? {} : { runtimeConfig: Object.fromEntries(granted) }),
       ...(prevResult === undefined ? {} : { prevResult }),
     };
-    const isOurs = plugin.type === 'weave-net';
+    const isWeave = plugin.type === 'weave-net';
     const program = join(DEBIAN_PLUGINS, plugin.type);
-    const argv = isOurs ? [process.execPath, WEAVE_NET] : [program];
+    const argv = isWeave ? [process.execPath, WEAVE_NET] : [program];
     const { code, stdout, stderr } = await lab.exec(netns, argv, {
       input: JSON.stringify(config),
       env: environment(this.#host, command, pod),

@@ -1,9 +1,12 @@
-/** Programs by which machines ask for an address. They get files of their own, as in a machine. */
+/** Commands that run real DHCP clients for test VMs, each with its own state files. */
 import { chmodSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Lab } from './lab.js';
 
-/** What Debian's scripts do, without files of this machine. */
+/**
+ * Hook script that applies a lease like Debian's scripts do, without modifying the test machine's
+ * files.
+ */
 const SCRIPT = `#!/bin/sh
 ip=\${ip:-$new_ip_address}
 mtu=\${mtu:-$new_interface_mtu}
@@ -17,7 +20,7 @@ echo "names from \${dns:-$new_domain_name_servers}, domain \${domain:-$new_domai
 
 export const DHCP_CLIENTS = ['udhcpc', 'dhclient', 'dhcpcd'] as const;
 
-/** @returns how to start one that stays, for a machine of this name. */
+/** Returns the command that runs a DHCP client in the foreground with the given hostname. */
 export function dhcpClient(
   lab: Lab,
   program: (typeof DHCP_CLIENTS)[number],
@@ -34,7 +37,7 @@ export function dhcpClient(
       ...['dhclient', '-d', '-cf', settings, '-lf', `${settings}.leases`, '-pf', `${settings}.pid`],
       ...['-sf', script, 'eth0'],
     ],
-    // By default it waits up to a second before it asks, and probes the address for some more.
+    // Disable dhcpcd's initial random delay and its ARP probing, which take several seconds.
     dhcpcd: ['dhcpcd', '-4', '-B', '--nodelay', '--noarp', '-h', name, '-c', script, 'eth0'],
   };
   const ownFiles =

@@ -1,7 +1,6 @@
 /**
- * Docker as users have it: the real daemon, with all it keeps in a RAM disk in a host's folder, and
- * containers of one image that holds nothing but busybox. It has mounts of its own, so that each
- * host's daemon finds the plugin of its own router.
+ * Runs a real Docker daemon on a lab host, with its data on a tmpfs and a single busybox image.
+ * Each daemon has its own mount namespace, so that it finds the plugin socket of its own router.
  *
  *   containers ── dockerd, in the host's network ─┬─ its socket <── router
  *                                                 └─ /run/docker/plugins ──> router
@@ -28,35 +27,35 @@ import type { Host } from './host.js';
 import type { BackgroundProcess } from './lab.js';
 
 export const IMAGE = 'weave-test-busybox';
-/** Statically linked, so that it needs no libraries around it. */
+/** Must be statically linked, because the image contains no libraries. */
 const BUSYBOX = '/bin/busybox';
 const APPLETS = ['cat', 'echo', 'hostname', 'ip', 'nc', 'nslookup', 'ping', 'sh', 'sleep', 'true'];
-/** Of Debian's package; other programs of these names may come before it in the path. */
+/** Use the Debian package's binaries, because PATH may contain others with the same names. */
 const DAEMON = ['/usr/sbin/dockerd', '/usr/bin/dockerd'].find((path) => existsSync(path));
 const CLIENT = ['/usr/bin/docker'].find((path) => existsSync(path));
 const RAM_DISK_SIZE = '512m';
-/** Where engines look for plugins. */
+/** Directory in which Docker discovers plugins. */
 const PLUGIN_FOLDER = '/run/docker/plugins';
 const START_DEADLINE_MS = 30_000;
 const STOP_DEADLINE_MS = 30_000;
 const COMMAND_TIMEOUT_MS = 60_000;
 
 export interface DockerOptions {
-  /** With a bridge of its own, `docker0`, as usual. Default: none. */
+  /** Whether to create the default `docker0` bridge. Defaults to false. */
   readonly hasBridge?: boolean;
-  /** Containers go on while the daemon is away. Default true. */
+  /** Whether containers keep running while the daemon is down. Defaults to true. */
   readonly liveRestore?: boolean;
 }
 
 export class DockerHost {
   readonly socket: string;
-  /** Arguments of a router that follows the daemon and serves it as a plugin. */
+  /** Router arguments for watching this daemon and serving as its network plugin. */
   readonly routerArgs: readonly string[];
   readonly #host: Host;
   readonly #folder: string;
   readonly #options: DockerOptions;
   #daemon: BackgroundProcess | null = null;
-  /** Keeps the daemon's mounts while it is away. */
+  /** Process that keeps the daemon's mount namespace alive across restarts. */
   #mounts: ChildProcess | null = null;
 
   private constructor(host: Host, options: DockerOptions) {
@@ -72,8 +71,8 @@ export class DockerHost {
   }
 
   /**
-   * Runs the body with a daemon, and leaves nothing of it. Where the machine has no Docker, or none
-   * that can run containers, the test is skipped instead, with the reason.
+   * Starts a daemon, runs `body` and cleans up. Skips the test if Docker is missing or cannot run
+   * containers.
    */
   static async with(
     t: TestContext,
@@ -85,9 +84,10 @@ export class DockerHost {
     const docker = new DockerHost(host, options);
     mkdirSync(docker.#folder);
     runSync(['mount', '-t', 'tmpfs', '-o', `size=${RAM_DISK_SIZE}`, 'docker', docker.#folder]);
-    // What others have a copy of while they run, such as namespaces of containers, goes in all.
+    // Make the mount shared, so that mounts and unmounts of container namespaces propagate to other
+    // mount namespaces.
     runSync(['mount', '--make-shared', docker.#folder]);
-    host.lab.onClose(() => docker.#removeRest());
+    host.lab.onClose(() => docker.#cleanUp());
     await docker.#isolateMounts();
     try {
       const refusal = await docker.#firstStart();
@@ -99,7 +99,7 @@ export class DockerHost {
     }
   }
 
-  /** Containers go on meanwhile. */
+  /** Stops the daemon. Containers keep running if live restore is enabled. */
   async stop(): Promise<void> {
     const daemon = this.#daemon;
     if (daemon === null) return;
@@ -111,7 +111,8 @@ export class DockerHost {
   }
 
   async start(): Promise<void> {
-    // The host's network, but not the mounts that `ip netns exec` makes, which hide cgroups.
+    // Keep the host's network namespace, but leave the mount namespace of `ip netns exec`, which
+    // hides cgroups.
     const outside = ['nsenter', `--mount=/proc/${this.#mounts?.pid}/ns/mnt`];
     const own = { 'data-root': 'data', 'exec-root': 'exec', pidfile: 'docker.pid' };
     const paths = Object.entries(own).map(([key, name]) => `--${key}=${join(this.#folder, name)}`);
@@ -140,38 +141,42 @@ export class DockerHost {
     return run(argv, { timeoutMs: COMMAND_TIMEOUT_MS });
   }
 
-  /** @throws Error with what it said. */
+  /** Runs a docker command and returns its output. Throws if the command fails. */
   async ok(...args: string[]): Promise<string> {
     const { code, stdout, stderr } = await this.docker(...args);
     if (code !== 0) throw new Error(`docker ${args.join(' ')}: ${code} ${stderr}`);
     return stdout.trim();
   }
 
-  /** Starts a container that sleeps, without network unless an option says so. @returns its id. */
+  /**
+   * Starts an idle container and returns its ID. It has no network unless `options` specifies one.
+   */
   run(name: string, ...options: string[]): Promise<string> {
     const isConnected = options.some((option) => option.startsWith('--net'));
     const flags = ['-d', ...(isConnected ? [] : ['--net=none']), '--name', name, ...options];
     return this.ok('run', ...flags, IMAGE, 'sleep', '1000');
   }
 
-  /** On a network of the engine. */
+  /** Returns the container's IP address on a Docker network. */
   async addressOf(name: string, network = 'weave'): Promise<string> {
     const field = `{{(index .NetworkSettings.Networks "${network}").IPAddress}}`;
     return await this.ok('inspect', '-f', field, name);
   }
 
-  /** Of the container's main process, as this machine counts. */
+  /** Returns the PID of the container's main process, as seen from the test machine. */
   pidOf(name: string): Promise<string> {
     return this.ok('inspect', '-f', '{{.State.Pid}}', name);
   }
 
-  /** What a program in a container prints; it may fail. */
+  /** Runs a command in a container and returns stdout and stderr, even if the command fails. */
   async exec(name: string, ...argv: string[]): Promise<string> {
     const { stdout, stderr } = await this.docker('exec', name, ...argv);
     return stdout + stderr;
   }
 
-  /** @returns why there can be no containers, or null. */
+  /**
+   * Starts the daemon and runs a trial container. Returns the error message, or null on success.
+   */
   async #firstStart(): Promise<string | null> {
     try {
       await this.start();
@@ -183,7 +188,7 @@ export class DockerHost {
     }
   }
 
-  /** A mount namespace for the daemon, in which plugins are those of this host. */
+  /** Creates the daemon's mount namespace, with this host's plugin directory mounted in it. */
   async #isolateMounts(): Promise<void> {
     const plugins = join(this.#folder, 'plugins');
     mkdirSync(plugins);
@@ -205,8 +210,8 @@ export class DockerHost {
     return stdout.split('\n').filter((id) => id !== '');
   }
 
-  /** Whatever has happened: processes of ours, their mounts, the RAM disk. */
-  #removeRest(): void {
+  /** Kills leftover containers and shims, and unmounts everything in the daemon's directory. */
+  #cleanUp(): void {
     this.#mounts?.kill('SIGKILL');
     for (const pid of shimsOf(this.#folder)) {
       for (const child of childrenOf(pid)) killNow(child);
@@ -220,7 +225,10 @@ export class DockerHost {
   }
 }
 
-/** There is an engine. Whether it can run containers shows when it starts. */
+/**
+ * Returns whether Docker is installed, and skips the test if not. Does not check that containers
+ * can run.
+ */
 export function requireDocker(t: Pick<TestContext, 'skip'>): boolean {
   assertDeclared('docker');
   if (!requireRealRoot(t)) return false;
@@ -229,7 +237,7 @@ export function requireDocker(t: Pick<TestContext, 'skip'>): boolean {
   return works;
 }
 
-/** @returns an archive in the folder for `docker import`. */
+/** Writes a busybox archive for `docker import` to `folder` and returns its path. */
 export function packImage(folder: string): string {
   const root = join(folder, 'image');
   mkdirSync(join(root, 'bin'), { recursive: true });
@@ -241,11 +249,14 @@ export function packImage(folder: string): string {
 
 function isStatic(program: string): boolean {
   if (!existsSync(program)) return false;
-  // A dynamic program has an interpreter in its headers, which the loader's name tells.
+  // A dynamically linked binary has the loader's path in its ELF headers.
   return !readFileSync(program).subarray(0, 4096).includes('/ld-');
 }
 
-/** Containers outlive a daemon that is killed, under these processes. */
+/**
+ * Returns the PIDs of the daemon's containerd shims, which keep containers running after it is
+ * killed.
+ */
 function shimsOf(folder: string): number[] {
   return readdirSync('/proc')
     .filter((name) => /^\d+$/.test(name))
@@ -271,6 +282,6 @@ function killNow(pid: number): void {
   try {
     process.kill(pid, 'SIGKILL');
   } catch {
-    // It ended in between.
+    // The process has already exited.
   }
 }

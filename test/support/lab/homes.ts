@@ -1,35 +1,41 @@
 /**
- * Hosts in homes: each home has a router that translates addresses. Two hosts have public ones, so
- * that others can tell whether a router changes its ports.
+ * Topology with hosts behind home NAT gateways. Two hosts have public addresses, so that the others
+ * can detect whether their NAT changes ports per destination.
  *
  *   h1 198.51.100.1 ──┬── backbone ──┬── r3 198.51.100.103 │ 192.168.1.1 ── 192.168.1.2 h3
  *   h2 198.51.100.2 ──┘              └── r4 198.51.100.104 │ 192.168.1.1 ── 192.168.1.2 h4
  *
  * Further hosts of a home are 192.168.1.3, 192.168.1.4 and so on.
  *
- * Linux as it comes looks as if it used a new port for each destination: a datagram that nobody has
- * asked for leaves an entry, and what goes out afterwards gets another port. Home routers drop such
- * datagrams, and so do these.
+ * A default Linux NAT can look symmetric: an unsolicited datagram creates a conntrack entry, which
+ * forces later outbound traffic onto another port. Real home gateways drop such datagrams, and so
+ * do these.
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { Host } from './host.js';
 import type { Lab } from './lab.js';
 
-/** What others may send to the port that a router gives a host. */
+/** The mapping and filtering behaviour of a NAT gateway. */
 export type Translation =
-  /** One port for all destinations; only those may answer. */
+  /**
+   * Port-restricted cone NAT: one external port for all destinations, and only replies are
+   * admitted.
+   */
   | 'strict'
-  /** One port for all destinations, open to everybody. */
+  /** Full-cone NAT: one external port, which accepts traffic from any source. */
   | 'open'
-  /** A new port for each destination. */
+  /** Symmetric NAT: a new external port for each destination. */
   | 'random'
-  /** As `strict`, but nothing is dropped before it is translated: a server that masquerades. */
+  /**
+   * Like `strict`, but unsolicited packets to the gateway are not dropped, as on a masquerading
+   * server.
+   */
   | 'server';
 
 export interface Home {
   readonly host: Host;
-  /** All of the home, this one first. */
+  /** All hosts behind this gateway, starting with `host`. */
   readonly hosts: readonly Host[];
   readonly router: string;
 }
@@ -59,7 +65,7 @@ const rules = (translation: Translation, host: string): string => `
     }
   }`;
 
-/** The router leads ports to hosts that ask for them (NAT-PMP). */
+/** Enables NAT-PMP port mapping on the gateway by starting miniupnpd. */
 export function mapPorts(lab: Lab, { router }: Home): void {
   lab.nft(
     router,
@@ -93,7 +99,7 @@ allow 1024-65535 0.0.0.0/0 1024-65535
   lab.start(router, ['miniupnpd', '-d', '-f', path], { label: 'miniupnpd' });
 }
 
-/** A router that has lost all that it knew, and uses other ports from now on. */
+/** Simulates a gateway reboot: flushes conntrack and switches to ports starting at `firstPort`. */
 export function restartRouter(lab: Lab, { router }: Home, firstPort: number): void {
   lab.nft(
     router,
@@ -102,7 +108,9 @@ export function restartRouter(lab: Lab, { router }: Home, firstPort: number): vo
   lab.exec(router, ['conntrack', '-F']).catch(() => {});
 }
 
-/** @param homes how each of them translates. @param hostsEach that live in each. */
+/**
+ * Creates two public hosts, and one NAT gateway with `hostsEach` hosts for each entry in `homes`.
+ */
 export function hostsAtHome(
   lab: Lab,
   homes: readonly Translation[],
@@ -120,7 +128,7 @@ export function hostsAtHome(
     lab.ip(netns, [`addr add 198.51.100.${number}/24 dev eth0`]);
     return new Host(lab, number, netns, [`198.51.100.${number}`]);
   };
-  const live = (router: string, number: number, address: string): Host => {
+  const addHomeHost = (router: string, number: number, address: string): Host => {
     const netns = lab.addNetns(`h${number}`);
     lab.cable({ netns: router, device: `h${number}` }, { netns, device: 'eth0' }, 1500);
     lab.ip(router, [`link set h${number} master lan`]);
@@ -142,7 +150,7 @@ export function hostsAtHome(
       lab.sysctl(router, 'net/ipv4/ip_forward', '1');
       lab.nft(router, rules(translation, '192.168.1.2'));
       const hosts = Array.from({ length: hostsEach }, (_, i) =>
-        live(router, number + i, `192.168.1.${2 + i}`),
+        addHomeHost(router, number + i, `192.168.1.${2 + i}`),
       );
       return { host: hosts[0] as Host, hosts, router };
     }),

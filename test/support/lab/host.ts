@@ -1,6 +1,6 @@
 /**
- * One host of a lab: a namespace with an underlay address, a router process in it, the command
- * line and the API of that router, and faults of its underlay.
+ * A lab host: a network namespace with an underlay address and a router process. Provides access to
+ * the router's CLI and API, and injects underlay faults.
  */
 import { mkdirSync, readFileSync } from 'node:fs';
 import { request } from 'node:http';
@@ -22,23 +22,23 @@ const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 export const WEAVER = join(distRoot, 'router/main.js');
 export const WEAVE = join(distRoot, 'cli/weave.js');
 
-/** A router that does not answer by then will not any more. */
+/** How long to wait for a router to start responding. */
 const START_DEADLINE_MS = 15_000;
 export const ESTABLISH_DEADLINE_MS = 20_000;
 const API_TIMEOUT_MS = 60_000;
 /** USER_HZ, 100 on every Linux that Node runs on. */
 const CLOCK_TICKS_PER_SECOND = 100;
-/** Name of the nftables table that makes underlay faults inside a host's namespace. */
+/** The nftables table that injects underlay faults in a host's namespace. */
 const FAULT_TABLE = 'inet underlay_faults';
 
-/** Commands that do nothing but ask the router through its socket. */
+/** CLI commands that only call the router's API, and can therefore run in the test process. */
 const OVER_API: ReadonlySet<string> = new Set([
   ...['attach', 'detach', 'expose', 'hide', 'connect', 'forget', 'status', 'report', 'ps'],
   ...['dns-add', 'dns-remove', 'rmpeer', 'npc', 'allow', 'route'],
 ]);
 
-/** The command line in this process, as starting one takes longer than most commands. */
-async function runHere(
+/** Runs the CLI in the test process, because spawning a process takes longer than most commands. */
+async function runInProcess(
   words: readonly string[],
   variables: Readonly<Record<string, string>>,
 ): Promise<RunResult> {
@@ -61,12 +61,12 @@ async function runHere(
 export interface RouterOptions {
   readonly peers?: readonly string[];
   readonly password?: string;
-  /** Further arguments of `weaver`. */
+  /** Additional arguments for `weaver`. */
   readonly args?: readonly string[];
   readonly env?: Readonly<Record<string, string>>;
 }
 
-/** How a kind of router is started and where it answers; the project's own unless stated. */
+/** The command line and environment that start a particular router implementation. */
 export interface RouterKind {
   readonly argv: (host: Host, options: RouterOptions) => readonly string[];
   readonly env: (host: Host, options: RouterOptions) => Readonly<Record<string, string>>;
@@ -79,13 +79,13 @@ export const ownRouter: RouterKind = {
     ...['--name', host.name, '--nickname', host.nickname],
     ...['--db-prefix', join(host.folder, 'db'), '--socket', host.socketPath],
     ...['--http-addr', '127.0.0.1:6784', '--status-addr', '127.0.0.1:6782'],
-    // Tests of the allocator set their range, which wins; the others have no use for one.
+    // Disable IPAM and Docker by default. Tests that need them override these options.
     ...['--ipalloc-range', '', '--docker-api', ''],
-    // The real folder for plugins belongs to this machine's own engine.
+    // The default plugin directory belongs to the test machine's own Docker daemon.
     ...['--plugin-mesh-socket', '', '--plugin-socket', '', '--proxy=false'],
-    // It would take one of the addresses that tests count.
+    // Exposing the host would use an address and upset the tests' allocation counts.
     '--no-expose',
-    // This machine's own router may have one.
+    // Ignore any password file that belongs to a router installed on the test machine.
     ...(options.password ? [] : ['--password-file=']),
     ...(host.lab.hasNames || options.args?.includes('--no-dns') ? [] : ['--no-dns']),
     ...(options.args ?? []),
@@ -94,7 +94,7 @@ export const ownRouter: RouterKind = {
   env: (_host, options) => (options.password ? { WEAVE_PASSWORD: options.password } : {}),
 };
 
-/** On a kernel without IPv6, as far as it can tell. */
+/** Runs the router as if the kernel had IPv6 disabled. */
 export const routerWithoutIpv6: RouterKind = {
   argv: (host, options) => [
     process.execPath,
@@ -108,22 +108,24 @@ export class Host {
   readonly lab: Lab;
   readonly label: string;
   readonly netns: string;
-  /** In the underlay; others call it here. */
+  /** The underlay address that other hosts connect to. */
   readonly address: string;
-  /** All of the underlay, this one first. */
+  /** All underlay addresses, starting with `address`. */
   readonly addresses: readonly string[];
   readonly name: string;
   readonly nickname: string;
-  /** Working directory and database of the router; survives its restarts. */
+  /** Directory for the router's working files and database. It persists across router restarts. */
   readonly folder: string;
   readonly socketPath: string;
   readonly kind: RouterKind;
   router: BackgroundProcess | null = null;
   givesGateway = false;
-  /** Further variables for the command line. */
+  /** Additional environment variables for the CLI. */
   readonly commandEnv: Record<string, string> = {};
 
-  /** @param index 1…254, makes the peer name `7a:00:00:00:00:<index>`. */
+  /**
+   * Creates a host. `index` (1 to 254) becomes the last byte of the peer name `7a:00:00:00:00:xx`.
+   */
   constructor(
     lab: Lab,
     index: number,
@@ -144,7 +146,7 @@ export class Host {
     mkdirSync(this.folder, { mode: 0o700 });
   }
 
-  /** As others write this port of it. */
+  /** Formats the host's underlay address and the given port as an endpoint. */
   at(port: number): string {
     return formatEndpoint({ ip: parseIp(this.address), port });
   }
@@ -155,7 +157,7 @@ export class Host {
     this.router = this.lab.start(this.netns, this.kind.argv(this, options), {
       label: this.label,
       cwd: this.folder,
-      // Tests must not depend on the number of cores.
+      // Fix the number of lanes, so that tests don't depend on the CPU count.
       env: {
         CHECKPOINT_DISABLE: '1',
         WEAVE_LANES: process.env['WEAVE_LANES'] ?? '0',
@@ -166,13 +168,15 @@ export class Host {
     return this.router;
   }
 
-  /** Starts the router and waits until its status page answers. @returns milliseconds it took. */
+  /**
+   * Starts the router and waits until `/status` responds. Returns the startup time in milliseconds.
+   */
   async startRouter(options: RouterOptions = {}): Promise<number> {
     const startedMs = performance.now();
     const router = this.spawnRouter(options);
     const what = `answer of the router on ${this.label}`;
     const answers = async (): Promise<boolean> => {
-      // The probe is asked again after an exception, but a process that ended stays ended.
+      // Stop polling if the router has exited. Throwing here would only cause a retry.
       if (!router.running()) return true;
       return (await this.api('GET', '/status')).status === 200;
     };
@@ -183,7 +187,7 @@ export class Host {
     return performance.now() - startedMs;
   }
 
-  /** Ends the router with a signal. @returns its exit code, null if the signal killed it. */
+  /** Stops the router with a signal. Returns its exit code, or null if the signal killed it. */
   async stopRouter(signal: NodeJS.Signals = 'SIGTERM'): Promise<number | null> {
     const router = this.router;
     if (router === null) return null;
@@ -196,19 +200,19 @@ export class Host {
   }
 
   /**
-   * The command line `weave` on this host. Workloads get no gateway unless `givesGateway` is set:
-   * it would take one of the addresses that tests count.
+   * Runs the `weave` CLI on this host. Unless `givesGateway` is set, workloads are attached without
+   * a gateway, because it would use an address and upset the tests' allocation counts.
    */
   async weave(...args: string[]): Promise<RunResult> {
     const env = { WEAVE_SOCKET: this.socketPath, ...this.commandEnv };
     const isPlain = args[0] === 'attach' && !this.givesGateway;
     const words = isPlain ? [...args, '--no-gateway'] : args;
-    const isHere = !this.lab.startsCommands && this.kind === ownRouter;
-    if (isHere && OVER_API.has(args[0] ?? '')) return runHere(words, env);
+    const isInProcess = !this.lab.startsCommands && this.kind === ownRouter;
+    if (isInProcess && OVER_API.has(args[0] ?? '')) return runInProcess(words, env);
     return this.lab.exec(this.netns, [process.execPath, WEAVE, ...words], { env });
   }
 
-  /** `weave` that must succeed. @returns what it printed. */
+  /** Runs the `weave` CLI and returns its output. Throws if the command fails. */
   async weaveOk(...args: string[]): Promise<string> {
     const result = await this.weave(...args);
     if (result.code !== 0) {
@@ -217,7 +221,10 @@ export class Host {
     return result.stdout;
   }
 
-  /** One call of the control API through the Unix socket, which needs no namespace. */
+  /**
+   * Sends a request to the control API over its Unix socket, which is reachable from any network
+   * namespace.
+   */
   api(
     method: string,
     path: string,
@@ -233,7 +240,7 @@ export class Host {
           path,
           headers: { Host: 'localhost', ...headers },
           timeout: timeoutMs,
-          // A router that was stopped closes idle connections when it goes on.
+          // Don't reuse connections, because a suspended router closes idle ones when it resumes.
           agent: false,
         },
         (response) => {
@@ -259,7 +266,7 @@ export class Host {
     return (await this.report()).Router.Connections ?? [];
   }
 
-  /** The established connection to another host, once there is one. */
+  /** Waits for an established connection to another host and returns it. */
   waitEstablished(other: Host, deadlineMs = ESTABLISH_DEADLINE_MS): Promise<ReportConnection> {
     const what = `established connection of ${this.label} to ${other.label}`;
     return waitFor(what, deadlineMs, async () =>
@@ -269,7 +276,7 @@ export class Host {
     );
   }
 
-  /** Until the connection to another host uses this overlay. */
+  /** Waits until the connection to another host uses the named overlay. */
   async waitOverlay(other: Host, name: string): Promise<void> {
     await waitFor(`${name} from ${this.label} to ${other.label}`, ESTABLISH_DEADLINE_MS, async () =>
       (await this.connections()).some(
@@ -286,18 +293,18 @@ export class Host {
     this.lab.nft(this.netns, [...this.#faultTable(), ...rules].join('\n'));
   }
 
-  /** Drops a share of all arriving underlay packets, each by its own throw of the dice. */
+  /** Randomly drops the given percentage of incoming underlay packets. */
   lose(percent: number): void {
     const rule = `add rule ${FAULT_TABLE} arrive iifname eth0 numgen random mod 100 < ${percent} drop`;
     this.lab.nft(this.netns, [...this.#faultTable(), rule].join('\n'));
   }
 
-  /** Ends all faults made by `block` and `lose`. */
+  /** Removes all faults injected by `block` and `lose`. */
   heal(): void {
     this.lab.nft(this.netns, this.#faultTable().slice(0, 2).join('\n'));
   }
 
-  /** Add-delete-add gives an empty table whether or not there was one. */
+  /** Returns nftables commands that reset the fault table, whether or not it already exists. */
   #faultTable(): string[] {
     return [
       `add table ${FAULT_TABLE}`,
@@ -307,15 +314,16 @@ export class Host {
     ];
   }
 
-  /** Processor time the router has used so far, user and system, in seconds. */
+  /** Returns the router's total user and system CPU time in seconds. */
   cpuSeconds(): number {
     const stat = readFileSync(`/proc/${this.router?.pid}/stat`, 'utf8');
-    // Fields 14 and 15 of proc(5), counted behind the name, which may hold blanks.
+    // Read utime and stime (fields 14 and 15 in proc(5)). Count from the end of the process name,
+    // which may contain spaces.
     const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
     return (Number(fields[11]) + Number(fields[12])) / CLOCK_TICKS_PER_SECOND;
   }
 
-  /** Resident memory of the router's process in bytes. */
+  /** Returns the router's resident set size in bytes. */
   residentBytes(): number {
     const status = readFileSync(`/proc/${this.router?.pid}/status`, 'utf8');
     return Number(/VmRSS:\s+(\d+) kB/.exec(status)?.[1]) * 1024;

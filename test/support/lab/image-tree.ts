@@ -1,6 +1,6 @@
 /**
- * The file tree of the container image, made without a registry: what the last stage of the
- * Dockerfile copies and links, over programs of this machine instead of Debian packages.
+ * Builds the container image's file tree without a registry. Replays the COPY and `ln -s` steps of
+ * the Dockerfile's last stage, and uses local binaries in place of Debian packages.
  */
 import { execFileSync, spawnSync } from 'node:child_process';
 import { chmodSync, cpSync, existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
@@ -9,7 +9,7 @@ import { fileURLToPath } from 'node:url';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
 const DOCKERFILE = join(projectRoot, 'deploy/kubernetes/Dockerfile');
-/** What the image's packages bring, as far as a router and a policy controller run it. */
+/** Binaries from the image's packages that the router and the policy controller run. */
 const PROGRAMS = [
   ...['sh', 'env', 'ip', 'nft', '/usr/bin/test', 'sleep', 'chroot', 'cat', 'nsenter'],
   ...['dirname', 'readlink'],
@@ -17,17 +17,20 @@ const PROGRAMS = [
 
 export interface ImageTree {
   readonly root: string;
-  /** What a container runs. */
+  /** The container's entry point command. */
   readonly entry: readonly string[];
 }
 
-/** @param root an empty folder. @throws if the Dockerfile says something that is not known here. */
+/**
+ * Builds the image tree in the empty directory `root`. Throws if the Dockerfile's entry point does
+ * not use tini.
+ */
 export function buildImageTree(root: string): ImageTree {
   const text = readFileSync(DOCKERFILE, 'utf8').replaceAll(/\\\n/g, ' ');
   const stage = text.slice(text.lastIndexOf('\nFROM ') + 1);
   const copies = [...stage.matchAll(/^COPY --from=(\w+) (\S+) (\S+)$/gm)];
   for (const [, from, source = '', target = ''] of copies) {
-    // The plugin is built by Bun, which test/e2e/router/package.test.ts does.
+    // Skip the Bun-compiled plugin, which test/e2e/router/package.test.ts covers.
     if (from === 'build') copyTree(source.replace(/^\/src\//, ''), join(root, target));
   }
   for (const [, source = '', target = ''] of stage.matchAll(/^COPY (\w\S+) (\S+)$/gm)) {
@@ -36,14 +39,15 @@ export function buildImageTree(root: string): ImageTree {
   for (const [, target = '', link = ''] of stage.matchAll(/ln -s (\S+) (\S+)/g)) {
     mkdirSync(join(root, dirname(link)), { recursive: true });
     symlinkSync(target, join(root, link));
-    // As `npm run build` leaves programs; after `tsc` alone they can't be started.
+    // Make the target executable, as `npm run build` does. A plain `tsc` build does not.
     if (existsSync(join(root, target))) chmodSync(join(root, target), 0o755);
   }
   for (const program of [process.execPath, ...PROGRAMS.map(pathOf)]) addProgram(root, program);
   for (const folder of ['proc', 'sys', 'dev', 'tmp', 'run', 'weavedb', 'host/etc']) {
     mkdirSync(join(root, folder), { recursive: true });
   }
-  // As in Debian. Container runtimes name network namespaces by the second path.
+  // Create Debian's /bin and /var/run symlinks. Container runtimes refer to network namespaces
+  // through /var/run.
   symlinkSync('usr/bin', join(root, 'bin'));
   mkdirSync(join(root, 'var'), { recursive: true });
   symlinkSync('/run', join(root, 'var/run'));
@@ -55,7 +59,7 @@ export function buildImageTree(root: string): ImageTree {
   return { root, entry };
 }
 
-/** What `npm prune --omit=dev` and the removals of the build stage leave out. */
+/** Paths that the build stage removes, including those pruned by `npm prune --omit=dev`. */
 const LEFT_OUT = [
   /\/dist\/(test|bench)(\/|$)/,
   /node_modules\/(@biomejs|@?typescript|@?kubernetes-models|@types|fast-check)/,
@@ -73,7 +77,7 @@ export function addProgram(root: string, path: string): void {
   const target = join(root, 'usr/bin', path.split('/').at(-1) ?? '');
   mkdirSync(dirname(target), { recursive: true });
   cpSync(path, target, { dereference: true });
-  // Fails for a program without libraries, such as that of the package busybox-static.
+  // Ignore the exit code, because ldd fails on static binaries such as busybox-static.
   const listing = spawnSync('ldd', [path], { encoding: 'utf8' }).stdout;
   for (const [library] of listing.matchAll(/\/\S+\.so\S*/g)) {
     if (existsSync(join(root, library))) continue;

@@ -1,4 +1,4 @@
-/** What tests of the allocator ask of a host, over the routes that the original has, too. */
+/** IPAM helpers for lab tests, mostly using the HTTP endpoints that Weave Net 2 also provides. */
 import assert from 'node:assert/strict';
 import { type Finding, inOneLine } from '../../../api/findings.js';
 import { errorCode } from '../../../core/errors.js';
@@ -15,7 +15,9 @@ export interface Share {
   readonly unreachable: boolean;
 }
 
-/** @param subnet `a.b.c.d/n`; none: the default one. @returns the address with its prefix. */
+/**
+ * Allocates an address from `subnet`, or from the default subnet, and returns it in CIDR notation.
+ */
 export async function allocate(host: Host, ident: string, subnet = ''): Promise<string> {
   const path = subnet === '' ? `/ip/${ident}` : `/ip/${ident}/${subnet}`;
   const { status, body } = await host.api('POST', path);
@@ -24,15 +26,18 @@ export async function allocate(host: Host, ident: string, subnet = ''): Promise<
   return body;
 }
 
-/** For a request that has to wait; its failure shows when it is awaited. */
+/**
+ * Starts an allocation that is expected to block. A failure is only raised when the result is
+ * awaited.
+ */
 export function allocateLate(
   host: Host,
   ident: string,
   timeoutMs = LATE_TIMEOUT_MS,
 ): Promise<string> {
   const ask = () => host.api('POST', `/ip/${ident}`, '', {}, timeoutMs);
-  // A router that stood still for long ends connections that came meanwhile. The second question
-  // gets the same address.
+  // A router that was suspended for a long time resets the connections that arrived meanwhile.
+  // Retrying is safe, because allocation is idempotent.
   const isCut = (error: unknown): boolean => errorCode(error) === 'ECONNRESET';
   const answer = ask()
     .catch((error: unknown) => (isCut(error) ? ask() : Promise.reject(error)))
@@ -44,11 +49,11 @@ export function allocateLate(
   return answer;
 }
 
-/** So many at a time, like a host that starts its containers; each with a name of its own. */
+/** Allocates `count` addresses under distinct IDs, with up to `concurrency` requests in flight. */
 export async function allocateMany(
   host: Host,
   count: number,
-  atOnce: number,
+  concurrency: number,
   prefix = 'c',
 ): Promise<string[]> {
   const addresses: string[] = [];
@@ -60,13 +65,13 @@ export async function allocateMany(
       addresses.push(await allocate(host, ident));
     }
   };
-  await Promise.all(Array.from({ length: atOnce }, work));
+  await Promise.all(Array.from({ length: concurrency }, work));
   return addresses;
 }
 
 /**
- * All at once, of a router that has just been started: its API is not there yet. Who asks again
- * gets the same address.
+ * Waits for a starting router's API, then allocates `count` addresses concurrently, retrying on
+ * failure.
  */
 export async function allocateFromStart(host: Host, count: number): Promise<string[]> {
   await waitFor(`API of ${host.label}`, 60_000, () => host.api('GET', '/status'), FINE_INTERVAL_MS);
@@ -85,10 +90,10 @@ export interface Load {
 }
 
 /**
- * Hosts that allocate one address after the other until they are told to stop, maybe with pauses.
- * @param atOnce requests under way on each
+ * Allocates addresses continuously on each host until `stop` is called.
+ * @param concurrency Number of requests in flight per host.
  */
-export function keepAllocating(hosts: readonly Host[], atOnce = 1): Load {
+export function keepAllocating(hosts: readonly Host[], concurrency = 1): Load {
   const given: { cidr: string; askedMs: number }[] = [];
   let isOver = false;
   let next = 0;
@@ -100,7 +105,7 @@ export function keepAllocating(hosts: readonly Host[], atOnce = 1): Load {
     }
   };
   const loads = Promise.all(
-    hosts.flatMap((host) => Array.from({ length: atOnce }, () => load(host))),
+    hosts.flatMap((host) => Array.from({ length: concurrency }, () => load(host))),
   );
   loads.catch(() => {});
   return {
@@ -112,7 +117,9 @@ export function keepAllocating(hosts: readonly Host[], atOnce = 1): Load {
   };
 }
 
-/** Every address that any of the hosts says is held, and by whom. */
+/**
+ * Maps each address allocated on the hosts to its owner, and asserts that none is allocated twice.
+ */
 export async function ownedOn(...hosts: readonly Host[]): Promise<Map<string, string>> {
   const owned = new Map<string, string>();
   for (const host of hosts) {
@@ -148,7 +155,7 @@ export async function sharesOn(host: Host): Promise<Share[]> {
     });
 }
 
-/** The line `Status:` of the allocator's part of the status page. */
+/** Returns the IPAM `Status:` line from `/status`, or `off` if there is none. */
 export async function ipamSummary(host: Host): Promise<string> {
   const { body } = await host.api('GET', '/status');
   return /Service: ipam\n +Status: (.*)/.exec(body)?.[1] ?? 'off';

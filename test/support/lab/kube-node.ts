@@ -1,4 +1,4 @@
-/** A node's container, run as the DaemonSet runs it, on a host of a lab. */
+/** Runs the DaemonSet container's entry point on a lab host. */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../vectors.js';
@@ -6,12 +6,12 @@ import type { Host } from './host.js';
 import type { BackgroundProcess } from './lab.js';
 
 const START_NODE = join(projectRoot, 'deploy/kubernetes/home/start-node.sh');
-/** The build puts `weaver` and `weave` there. */
+/** Directory in which the build links `weaver` and `weave`. */
 const PROGRAMS = join(projectRoot, 'node_modules/.bin');
 
 /**
- * Folders of its own in place of this machine's: the clean-up also looks where a router without
- * options has its state, and each pod has a volume in /run.
+ * Mounts private /var/lib and /run directories. Cleanup also touches the default state directory,
+ * and each pod has its own volume in /run.
  */
 const OWN_FOLDERS = `mount --bind "$1" /var/lib && mount --rbind /run/netns "$2/netns" &&
   mount --rbind "$2" /run && shift 2 && exec "$@"`;
@@ -35,12 +35,15 @@ export class KubeNode {
     writeFileSync(join(this.root, 'plugin'), '#!/bin/sh\n');
   }
 
-  /** Its /var/lib. */
+  /** The directory that is mounted as the node's /var/lib. */
   get state(): string {
     return join(this.host.folder, 'var-lib');
   }
 
-  /** What the pod with this label tells the kubelet; empty: nothing yet. */
+  /**
+   * Returns the readiness message of the pod with this label, or an empty string if there is none
+   * yet.
+   */
   readiness(label: string): string {
     const path = join(this.#runOf(label), 'ready/weave');
     return existsSync(path) ? (readFileSync(path, 'utf8').split('\n')[1] ?? '') : '';
@@ -66,7 +69,7 @@ export class KubeNode {
         DB_PREFIX: join(host.folder, 'db'),
         WEAVE_SOCKET: host.socketPath,
         WEAVE_PLUGIN: join(root, 'plugin'),
-        // As in the manifest, where a cluster that is founded has only the secret.
+        // As in the manifest, a new cluster gets its password only from the Secret.
         ...(env['PASSWORD_SECRET'] === undefined ? { WEAVE_PASSWORD: KUBE_PASSWORD } : {}),
         EXTRA_ARGS: `--name ${host.name} --proc-path /proc`,
         IPALLOC_RANGE: '10.44.0.0/16',
@@ -89,5 +92,5 @@ export class KubeNode {
   }
 }
 
-/** What a process has said so far. */
+/** Returns a background process's output so far. */
 export const logOf = ({ logPath }: BackgroundProcess): string => readFileSync(logPath, 'utf8');

@@ -1,7 +1,6 @@
 /**
- * A laboratory of network namespaces: hosts, switches, routers and workloads of one test, with
- * everything removed at its end. Names carry `wt<pid>-`, so that a crashed run's leftovers can be
- * recognised and swept by the next one.
+ * Manages the network namespaces and processes of one test, and removes them when it ends.
+ * Namespace names start with `wt<pid>-`, so that the next run can clean up after a crash.
  */
 import { spawn } from 'node:child_process';
 import {
@@ -23,7 +22,7 @@ const LEFTOVER = /^wt(\d+)-/;
 /** Lines of each log shown when a test fails. */
 const LOG_TAIL_LINES = 60;
 
-/** Labs whose clean-up has not run yet, for the way out through a crash or a signal. */
+/** Labs that still need to be closed if the process crashes or receives a signal. */
 const openLabs = new Set<Lab>();
 let exitHandlersSet = false;
 
@@ -38,9 +37,11 @@ function setExitHandlers(): void {
   }
 }
 
-/** Tests in these folders ask for no names, and a name server makes each start a fifth longer. */
+/**
+ * Test directories that don't use DNS. The DNS server adds about 20% to a router's startup time.
+ */
 const WITHOUT_NAMES = ['ipam', 'mesh', 'npc', 'overlay'];
-/** Folder of the test file. */
+/** Name of the directory that contains the running test file. */
 const TESTED = basename(dirname(process.argv[1] ?? ''));
 
 export interface BackgroundProcess {
@@ -53,17 +54,17 @@ export interface BackgroundProcess {
 }
 
 export class Lab {
-  /** All names made here begin with this. */
+  /** Prefix of all namespace names in this lab. */
   readonly prefix: string;
-  /** Private to this lab, removed at its end. */
+  /** Temporary directory that is removed when the lab closes. */
   readonly folder: string;
   /**
-   * Routers of the lab get no password, whatever the test says, and let the kernel forward frames.
+   * Whether routers use the kernel data path. If so, any password that the test sets is ignored.
    */
   kernelForwards = false;
-  /** Whether its routers have a name server. */
+  /** Whether routers run their DNS server. */
   readonly hasNames = !WITHOUT_NAMES.includes(TESTED);
-  /** Whether each `weave` is a process, as for a user. */
+  /** Whether every `weave` command runs as a separate process. */
   readonly startsCommands = TESTED === 'router';
   readonly #netns: string[] = [];
   readonly #processes = new Set<BackgroundProcess>();
@@ -75,20 +76,20 @@ export class Lab {
     setExitHandlers();
     sweepLeftovers();
     Lab.#count += 1;
-    // The counter keeps two labs of one process apart.
+    // The counter distinguishes labs within one process.
     this.prefix = `wt${process.pid}-${Lab.#count}`;
     this.folder = mkdtempSync(join(tmpdir(), 'lab-'));
     openLabs.add(this);
   }
 
-  /** A lab that ends with the test; when the test failed its logs are shown. */
+  /** Creates a lab that is closed when the test ends. */
   static forTest(t: TestContext): Lab {
     const lab = new Lab();
     t.after(() => lab.close());
     return lab;
   }
 
-  /** Runs the body of a test; on failure shows the end of every log before passing it on. */
+  /** Runs a test body. If it fails, prints the tail of every log and rethrows the error. */
   async explain(t: TestContext, body: () => Promise<void>): Promise<void> {
     try {
       await body();
@@ -102,24 +103,24 @@ export class Lab {
     }
   }
 
-  /** Makes a namespace with loopback up. @returns its full name, as `ip netns` shows it. */
+  /** Creates a network namespace with loopback up, and returns its full name. */
   addNetns(label: string): string {
     const name = `${this.prefix}-${label}`;
     this.#netns.push(name);
     runSync(['ip', 'netns', 'add', name]);
     this.ip(name, ['link set lo up']);
-    // Without these a fresh IPv6 address is unusable for a second and hosts meet router adverts.
+    // Disable DAD, which delays new IPv6 addresses by a second, and ignore router advertisements.
     this.sysctl(name, 'net/ipv6/conf/default/accept_dad', '0');
     this.sysctl(name, 'net/ipv6/conf/all/accept_ra', '0');
     return name;
   }
 
-  /** Commands of the `ip` tool in one namespace, without the leading word `ip`. */
+  /** Runs a batch of `ip` commands in a namespace. Omit the leading `ip` from each command. */
   ip(netns: string, commands: readonly string[]): void {
     runSync(['ip', '-n', netns, '-batch', '-'], `${commands.join('\n')}\n`);
   }
 
-  /** One nftables transaction in a namespace. */
+  /** Applies an nftables script in a namespace as a single transaction. */
   nft(netns: string, ruleset: string): void {
     runSync(['ip', 'netns', 'exec', netns, 'nft', '-f', '-'], ruleset);
   }
@@ -128,7 +129,7 @@ export class Lab {
     runSync(['ip', 'netns', 'exec', netns, 'tee', `/proc/sys/${key}`], value);
   }
 
-  /** A cable: one veth end in each namespace, both up. */
+  /** Connects two namespaces with a veth pair and brings both ends up. */
   cable(
     a: { netns: string; device: string },
     b: { netns: string; device: string },
@@ -141,12 +142,12 @@ export class Lab {
     this.ip(b.netns, [`link set ${b.device} up`]);
   }
 
-  /** Runs a program in a namespace to its end. */
+  /** Runs a command in a namespace and waits for it to exit. */
   exec(netns: string, argv: readonly string[], options: RunOptions = {}): Promise<RunResult> {
     return run(['ip', 'netns', 'exec', netns, ...argv], options);
   }
 
-  /** Runs a program in a namespace until it ends by itself, is killed, or the lab closes. */
+  /** Starts a background process in a namespace. The process is killed when the lab closes. */
   start(
     netns: string,
     argv: readonly string[],
@@ -155,7 +156,7 @@ export class Lab {
     const logPath = join(this.folder, `${options.label}.log`);
     if (!this.#logs.includes(logPath)) this.#logs.push(logPath);
     const log = openSync(logPath, 'a', 0o600);
-    // `ip netns exec` replaces itself by the program, so the child's pid is the program's.
+    // `ip netns exec` execs the command, so the child's PID is the command's PID.
     const child = spawn('ip', ['netns', 'exec', netns, ...argv], {
       cwd: options.cwd ?? this.folder,
       env: { ...process.env, ...options.env },
@@ -191,17 +192,17 @@ export class Lab {
     return this.#logs;
   }
 
-  /** The namespace ends before the lab does, with all that runs in it. */
+  /** Deletes a namespace before the lab closes, and kills all processes in it. */
   removeNetns(name: string): void {
     removeNetns(name);
   }
 
-  /** Something else that is to be undone at the end. */
+  /** Registers a cleanup function to run when the lab closes. */
   onClose(undo: () => void): void {
     this.#undo.push(undo);
   }
 
-  /** Kills what runs, removes namespaces and files. Safe to call twice. */
+  /** Kills all processes and removes the lab's namespaces and files. Safe to call twice. */
   close(): void {
     if (!openLabs.delete(this)) return;
     for (const process of this.#processes) process.kill('SIGKILL');
@@ -219,20 +220,20 @@ function tryRun(argv: readonly string[]): string {
   }
 }
 
-/** A namespace lives as long as a process is in it, so those go first. */
+/** Deletes a namespace. Kills its processes first, because they would keep it alive. */
 function removeNetns(name: string): void {
   for (const pid of tryRun(['ip', 'netns', 'pids', name]).split('\n')) {
     if (pid === '' || Number(pid) === process.pid) continue;
     try {
       process.kill(Number(pid), 'SIGKILL');
     } catch {
-      // It ended in between.
+      // The process has already exited.
     }
   }
   tryRun(['ip', 'netns', 'del', name]);
 }
 
-/** Removes namespaces of test runs whose process is gone. */
+/** Removes namespaces left behind by test processes that no longer exist. */
 function sweepLeftovers(): void {
   if (!existsSync(NETNS_FOLDER)) return;
   for (const name of readdirSync(NETNS_FOLDER)) {

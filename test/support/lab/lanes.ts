@@ -1,4 +1,7 @@
-/** Lanes of a host, and TCP streams through them, for tests and `npm run bench -- lanes`. */
+/**
+ * Helpers for observing data plane lanes and running TCP streams over them. Used by tests and `npm
+ * run bench -- lanes`.
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { DEFAULT_MTU, MAX_LANES } from '../../../core/limits.js';
@@ -12,7 +15,7 @@ const PORTS = Array.from({ length: MAX_LANES + 1 }, (_, lane) =>
   lane === 0 ? BASE_PORT : lanePort(BASE_PORT, lane),
 );
 
-/** Until each of the two has so many lanes to the other. */
+/** Waits until both hosts report `count` lanes to each other. */
 export async function waitLanes(hosts: readonly [Host, Host], count: number): Promise<void> {
   for (const [host, other] of [hosts, [hosts[1], hosts[0]] as const]) {
     await waitFor(`${count} lanes on ${host.label}`, ESTABLISH_DEADLINE_MS, async () => {
@@ -22,7 +25,7 @@ export async function waitLanes(hosts: readonly [Host, Host], count: number): Pr
   }
 }
 
-/** Replaces the rules for what arrives at the host. @returns what reads their byte counts. */
+/** Replaces the host's input firewall rules. Returns a function that reads their byte counters. */
 export function setFirewall(
   { lab, netns }: Host,
   ...rules: readonly string[]
@@ -36,11 +39,14 @@ export function setFirewall(
   };
 }
 
-/** Counts what arrives from now on, by lane; 0 is the first data plane. */
+/** Starts counting received bytes per lane. Index 0 is the primary data plane. */
 export const countLanes = (host: Host): (() => Promise<number[]>) =>
   setFirewall(host, ...PORTS.map((port) => `udp dport ${port} counter`));
 
-/** Unknown to the router, so that it can move, and with the offloads that workloads have. */
+/**
+ * Adds a workload with TX offloads enabled. It is attached without the router, so that it can be
+ * migrated.
+ */
 export function plugWorkload(host: Host, index: number): Workload {
   const workload = Workload.plug(host, `w${index}`, `10.40.0.${index}/24`, DEFAULT_MTU);
   runSync(['ip', 'netns', 'exec', workload.netns, 'ethtool', '-K', 'ethwe', 'tx', 'on']);
@@ -48,12 +54,14 @@ export function plugWorkload(host: Host, index: number): Workload {
 }
 
 export interface Streams {
-  /** Until each stream has moved again. @returns how long the slowest one took, in ms. */
+  /** Waits until every stream has made progress, and returns the time taken in milliseconds. */
   moved(): Promise<number>;
   stop(): Promise<void>;
 }
 
-/** Slow TCP streams, which take little processor time and are enough to meet each lane. */
+/**
+ * Starts low-rate TCP streams, which use little CPU but are numerous enough to cover every lane.
+ */
 export async function startStreams(from: Workload, to: Workload, count = 32): Promise<Streams> {
   const { lab } = from.host;
   const server = lab.start(to.netns, ['iperf3', '-s', '--forceflush'], { label: 'server' });
@@ -71,7 +79,7 @@ export async function startStreams(from: Workload, to: Workload, count = 32): Pr
     const before = await acknowledged();
     await waitFor('all streams to move', 10_000, async () => {
       const now = [...(await acknowledged())];
-      // More than acknowledgements that were on their way.
+      // Require more progress than in-flight ACKs could account for.
       const moving = now.filter(([port, bytes]) => bytes > (before.get(port) ?? 0) + 9_000);
       return moving.length === count || !client.running();
     });
@@ -86,7 +94,10 @@ export async function startStreams(from: Workload, to: Workload, count = 32): Pr
   return { moved, stop };
 }
 
-/** As a virtual machine migrates: its port goes to another bridge, and it announces itself. */
+/**
+ * Simulates VM live migration: moves the workload's port to another host's bridge and triggers a
+ * gratuitous ARP.
+ */
 export async function moveWorkload(workload: Workload, to: Host): Promise<void> {
   const { lab } = to;
   const port = `v${workload.label}`;

@@ -1,5 +1,5 @@
 /**
- * Loads a filter for system calls into this process and all its threads, those of later too.
+ * Installs a seccomp filter on all current and future threads of this process.
  *
  *   node --import 'file:///…/load-filter.js?path=FILTER' program
  *
@@ -19,7 +19,9 @@ const syscall = declare<
   (number: number, operation: number, flags: number, program: number) => number
 >('intptr_t syscall(intptr_t, uintptr_t, uintptr_t, uintptr_t)');
 
-/** @param code instructions as the kernel takes them. The caller may not gain privileges. */
+/**
+ * Installs a compiled BPF filter. The process must have `no_new_privs` set or hold CAP_SYS_ADMIN.
+ */
 export function loadFilter(code: Uint8Array): void {
   const program = new DataView(new ArrayBuffer(16));
   program.setUint16(0, code.length / INSTRUCTION_BYTES, true);
@@ -29,6 +31,6 @@ export function loadFilter(code: Uint8Array): void {
 }
 
 const path = new URL(import.meta.url).searchParams.get('path');
-// A router that takes over has inherited the filter, which allows no other one.
+// A replacement router inherits the filter, which forbids installing another one.
 const isFiltered = (): boolean => /^Seccomp:\t2/m.test(readFileSync('/proc/self/status', 'utf8'));
 if (path !== null && isMainThread && !isFiltered()) loadFilter(new Uint8Array(readFileSync(path)));

@@ -1,6 +1,6 @@
 /**
- * A machine with a systemd of its own: a Debian tree, booted in a container by systemd-nspawn.
- * What it writes is gone at its end. The tree is made once, by debootstrap, and kept.
+ * Boots a Debian system with its own systemd in a systemd-nspawn container. The root file system is
+ * built once with debootstrap and cached, and each test's changes are discarded.
  */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
@@ -15,16 +15,21 @@ import { waitFor } from '../wait.js';
 
 const TREE = '/var/cache/weave-net/bookworm-server';
 const PACKAGES = 'systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,util-linux,procps';
-/** Servers download by these: Debian's own installation has only wget, others have only curl. */
+/** Download tools. Debian installs only wget by default, and some other distributions only curl. */
 const DOWNLOADS = 'ca-certificates curl wget';
-/** Tests start them. They need more than debootstrap can find. */
+/**
+ * Services that tests start. They are installed with apt, because debootstrap cannot resolve their
+ * dependencies.
+ */
 const SERVICES = 'ufw firewalld docker.io';
-/** Some minutes, for the download of a hundred packages. */
+/** Allows time to download about a hundred packages. */
 const TREE_TIMEOUT_MS = 15 * 60_000;
 const BOOT_DEADLINE_MS = 60_000;
 const COMMAND_TIMEOUT_MS = 60_000;
 
-/** The mirror that this host uses, for machines that cannot reach the usual one. */
+/**
+ * Returns the Debian mirror that the test machine uses, in case the default mirror is unreachable.
+ */
 function mirror(): string[] {
   const folder = '/etc/apt/sources.list.d';
   const lists = existsSync(folder) ? readdirSync(folder).map((name) => join(folder, name)) : [];
@@ -36,7 +41,7 @@ function mirror(): string[] {
   return [];
 }
 
-/** Test files run side by side, and all want it: one makes it, the others wait. */
+/** Script that builds the root file system. It takes a lock, because test files run in parallel. */
 const MAKE_TREE = `
 mkdir -p $(dirname "$TREE"); exec 9> "$TREE.lock"; flock 9
 test -e "$TREE" && exit
@@ -49,7 +54,9 @@ systemctl --root="$TREE.new" disable ufw firewalld containerd docker.service doc
 rm -rf "$TREE.new"/var/cache/apt/archives/*.deb
 mv "$TREE.new" "$TREE"`;
 
-/** @returns null, or why there is no tree. */
+/**
+ * Builds the root file system unless it is cached. Returns an error message, or null on success.
+ */
 async function provideTree(): Promise<string | null> {
   if (existsSync(TREE)) return null;
   const { code, stderr } = await run(inOuterNetwork(['sh', '-ec', MAKE_TREE, 'sh', ...mirror()]), {
@@ -60,18 +67,23 @@ async function provideTree(): Promise<string | null> {
 }
 
 export interface MachineOptions {
-  /** Of this namespace; the machine's end is `host0`. Without one it has no network. */
+  /**
+   * Bridge to connect the machine's `host0` interface to. If omitted, the machine has no network.
+   */
   readonly bridge?: string;
-  /** Folder that it sees as /mnt. */
+  /** Directory to mount read-only at /mnt. */
   readonly packages?: string;
-  /** It has this project in /opt/weave-net, and Node. */
+  /** Whether to mount Node and this project (at /opt/weave-net) in the machine. */
   readonly hasProject?: boolean;
-  /** Its disk is copied, as of an image. */
+  /** Machine whose disk to clone. */
   readonly copyOf?: Machine;
 }
 
-/** @returns the tree, in which changes are kept until the end of the test. */
-function ownCopy(t: TestContext, original: Machine | undefined): string {
+/**
+ * Mounts a writable overlay of the root file system for the duration of the test, and returns its
+ * path.
+ */
+function mountOverlay(t: TestContext, original: Machine | undefined): string {
   const folder = mkdtempSync(join(tmpdir(), 'weave-machine-'));
   runSync(['mount', '-t', 'tmpfs', 'machine', folder]);
   const [upper, work, root] = ['upper', 'work', 'root'].map((name) => join(folder, name));
@@ -89,8 +101,11 @@ function ownCopy(t: TestContext, original: Machine | undefined): string {
   return root as string;
 }
 
-/** $0: name of a control group, since two machines in one remove each other's services. */
-const SWITCH_ON = `
+/**
+ * Starts systemd-nspawn in the cgroup `$0`. Machines that shared a cgroup would remove each other's
+ * services.
+ */
+const BOOT_SCRIPT = `
 for tree in /sys/fs/cgroup /sys/fs/cgroup/unified /sys/fs/cgroup/systemd; do
   if [ -e $tree/cgroup.procs ]; then mkdir -p $tree/$0; echo $$ > $tree/$0/cgroup.procs; fi
 done
@@ -100,9 +115,9 @@ const REMOVE_CONTROL_GROUPS = 'find /sys/fs/cgroup -depth -path "*/$0*" -type d 
 let count = 0;
 
 export class Machine {
-  /** Its tree, as this host sees it. */
+  /** Path of the machine's root file system on the test machine. */
   readonly folder: string;
-  /** Of systemd-nspawn. */
+  /** Arguments for systemd-nspawn. */
   readonly #argv: readonly string[];
   #container: ChildProcess;
 
@@ -114,10 +129,10 @@ export class Machine {
 
   #switchOn(): ChildProcess {
     const name = basename(dirname(this.folder));
-    return spawn('sh', ['-ec', SWITCH_ON, name, ...this.#argv], { stdio: 'ignore' });
+    return spawn('sh', ['-ec', BOOT_SCRIPT, name, ...this.#argv], { stdio: 'ignore' });
   }
 
-  /** @returns null after skipping the test. */
+  /** Boots a machine. Skips the test and returns null if the root file system cannot be built. */
   static async boot(t: TestContext, options: MachineOptions = {}): Promise<Machine | null> {
     const problem = await provideTree();
     if (problem !== null) {
@@ -136,9 +151,9 @@ export class Machine {
       ...['--capability=all', '--system-call-filter=bpf @keyring', '--console=pipe'],
       ...[`--machine=weave-${process.pid}-${++count}`, '--bind=/dev/net/tun', ...binds],
     ];
-    const machine = new Machine(ownCopy(t, copyOf), argv);
+    const machine = new Machine(mountOverlay(t, copyOf), argv);
     t.after(() => machine.#switchOff());
-    await machine.#hasBooted();
+    await machine.#waitForBoot();
     return machine;
   }
 
@@ -148,7 +163,7 @@ export class Machine {
     await run(['sh', '-c', REMOVE_CONTROL_GROUPS, basename(dirname(this.folder))]);
   }
 
-  async #hasBooted(): Promise<void> {
+  async #waitForBoot(): Promise<void> {
     await waitFor('end of the boot', BOOT_DEADLINE_MS, async () =>
       /running|degraded/.test((await this.sh('systemctl is-system-running')).stdout),
     );
@@ -159,39 +174,43 @@ export class Machine {
     await this.sh('systemctl reboot');
     await ended;
     this.#container = this.#switchOn();
-    await this.#hasBooted();
+    await this.#waitForBoot();
   }
 
-  /** Runs a command of the shell inside. */
+  /** Runs a shell command in the machine. */
   sh(command: string): Promise<RunResult> {
     const argv = ['nsenter', '--target', this.#systemd(), '--all', 'sh', '-c', command];
     return run(argv, { timeoutMs: COMMAND_TIMEOUT_MS });
   }
 
-  /** Runs this host's `rpm` for the machine, since a Debian has none. */
+  /** Runs the test machine's `rpm` against this machine, which does not have rpm installed. */
   async install([program = '', ...args]: readonly string[]): Promise<void> {
     const namespaces = ['--pid', '--net', '--uts', '--ipc'];
     const argv = ['nsenter', '--target', this.#systemd(), ...namespaces, program];
-    // SQLite resolves links, and that in /proc leads to this host's own database.
+    // Use an explicit database path. SQLite would resolve the /proc symlink to the test machine's
+    // own RPM database.
     const database = join(this.folder, '../rpm');
     mkdirSync(database, { recursive: true });
     const options = ['--root', this.fileOf('/'), '--dbpath', database];
     await runOk([...argv, ...options, ...args], { timeoutMs: COMMAND_TIMEOUT_MS });
   }
 
-  /** A file of the machine as this host sees it. */
+  /** Translates a path in the machine to a path on the test machine. */
   fileOf(path: string): string {
     return `/proc/${this.#systemd()}/root${path}`;
   }
 
-  /** Its only child is systemd, but not at once: others prepare the container. */
+  /**
+   * Returns the PID of the machine's systemd. Early in boot, this may be a setup process of
+   * systemd-nspawn instead.
+   */
   #systemd(): string {
     const { pid } = this.#container;
     const children = `/proc/${pid}/task/${pid}/children`;
     return readFileSync(children, 'utf8').split(' ')[0] ?? '';
   }
 
-  /** A command that must succeed. @returns what it printed. */
+  /** Runs a shell command in the machine and returns its output. Throws if the command fails. */
   async ok(command: string): Promise<string> {
     const { code, stdout, stderr } = await this.sh(command);
     if (code !== 0) throw new Error(`${command} ended with ${code}: ${stdout}${stderr}`);

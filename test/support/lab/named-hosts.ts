@@ -1,4 +1,7 @@
-/** Hosts with addresses and names on the overlay, and workloads that have sockets in the test. */
+/**
+ * Starts hosts with overlay addresses and DNS names, and attaches workloads whose sockets live in
+ * the test process.
+ */
 import { startMesh } from '../e2e.js';
 import { runSync } from '../shell.js';
 import { Station } from '../traffic/station.js';
@@ -52,7 +55,9 @@ export async function startNamed(
   }
 }
 
-/** As the command does, without its wait for other hosts. */
+/**
+ * Adds or removes an allow rule through the API. Unlike the CLI, it does not wait for other hosts.
+ */
 export async function changeRule(host: Host, rule: string, action = 'add'): Promise<void> {
   const [from, to] = rule.split(' ');
   const body = JSON.stringify({ from, to, action });

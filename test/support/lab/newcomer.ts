@@ -1,5 +1,6 @@
 /**
- * Somebody at the terminals of machines. What is typed is printed with answers, keys and seconds.
+ * Simulates a new user at a terminal, and records each command with its output, keystroke count and
+ * duration.
  */
 import { stripVTControlCharacters } from 'node:util';
 import type { Machine } from './machine.js';
@@ -14,7 +15,7 @@ export class Newcomer {
     return [...this.#lines, `In all: ${total}`, ''].join('\n');
   }
 
-  /** @returns what the terminal shows. */
+  /** Types a command and returns the terminal output. */
   types(machine: Machine, name: string, command: string): Promise<string> {
     return this.#enter(name, command, command.length + 1, () => terminal(machine, command));
   }
@@ -23,7 +24,7 @@ export class Newcomer {
     return this.#enter(name, command, 2, () => terminal(machine, command));
   }
 
-  /** Until the machine has booted. */
+  /** Reboots the machine and waits until it is up. */
   async reboots(machine: Machine, name: string): Promise<void> {
     await this.#enter(name, 'reboot', 7, async () => {
       await machine.reboot();
@@ -47,7 +48,10 @@ export class Newcomer {
   }
 }
 
-/** @returns what is seen in the end: later text stands over earlier one, and colours are none. */
+/**
+ * Runs a command in a pseudo-terminal and returns the visible text, without colours or overwritten
+ * lines.
+ */
 async function terminal(machine: Machine, command: string): Promise<string> {
   const output = await machine.ok(`script --quiet --return --command '${command}' /dev/null`);
   return stripVTControlCharacters(output)

@@ -1,4 +1,7 @@
-/** The packages of this machine's architecture, and a cable for machines that install them. */
+/**
+ * Builds the packages for the local architecture, and creates a bridge for the machines that
+ * install them.
+ */
 import assert from 'node:assert/strict';
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { arch, tmpdir } from 'node:os';
@@ -12,23 +15,26 @@ import { projectRoot } from '../vectors.js';
 const BUILD = join(projectRoot, 'dist/deploy/package/build.js');
 const BUILD_TIMEOUT_MS = 300_000;
 
-/** For `Machine.boot`. */
+/** The built packages and the bridge, in a form that can be passed to `Machine.boot`. */
 export interface Packages {
   readonly bridge: string;
-  /** The folder. */
+  /** Directory containing the packages, which machines mount at /mnt. */
   readonly packages: string;
-  /** In that folder, which machines see as /mnt. */
+  /** File name of the Debian package. */
   readonly deb: string;
 }
 
-/** @returns null after skipping the test. */
+/**
+ * Builds the packages and creates the bridge. Skips the test and returns null if a requirement is
+ * missing.
+ */
 export async function providePackages(t: TestContext): Promise<Packages | null> {
   const tools = ['systemd-nspawn', 'debootstrap', 'nsenter', 'dpkg-deb'];
   if (!requireTun(t) || !tools.every((tool) => requireTool(t, tool))) return null;
   const packages = mkdtempSync(join(tmpdir(), 'weave-package-'));
   t.after(() => rmSync(packages, { recursive: true }));
   const options = ['--only', 'node', '--architecture', arch(), '--uncompressed', '--out', packages];
-  // Node comes from the npm registry.
+  // The build needs network access to download Node from the npm registry.
   const argv = inOuterNetwork([process.execPath, BUILD, ...options]);
   const { code, stderr } = await run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
   assert.equal(code, 0, stderr);

@@ -1,7 +1,7 @@
 /**
- * Podman as a client of the CNI plugin, with all it keeps in a host's folder: it runs in the host's
- * network namespace and finds the plugin, one network, and a root folder for its containers, which
- * borrow the programs of this machine.
+ * Runs Podman with the Weave Net CNI plugin in a lab host's network namespace. All Podman state is
+ * kept in the host's directory, and containers mount the test machine's /usr instead of using an
+ * image.
  */
 
 import { spawn, spawnSync } from 'node:child_process';
@@ -23,21 +23,21 @@ import { waitFor } from '../wait.js';
 import type { Host } from './host.js';
 
 const NETWORK = 'weave';
-/** Those of a merged /usr. */
+/** Top-level directories that are symlinks on a merged-/usr system. */
 const LINKS = ['bin', 'sbin', 'lib', 'lib64'];
 const TIMEOUT_MS = 120_000;
-/** A machine in a container may grant no more. */
+/** Low resource limits, because a containerised test machine may not allow higher ones. */
 const ULIMITS = ['--ulimit', 'nofile=1024:1024', '--ulimit', 'nproc=1024:1024'];
 
 export class PodmanHost {
-  /** Of its API, which Docker's clients know, too; see `serve`. */
+  /** Path of the Docker-compatible API socket that `serve` creates. */
   readonly socket: string;
   readonly #host: Host;
   readonly #folder: string;
-  /** Of its containers. */
+  /** Name of the network that containers join. */
   readonly #network: string;
 
-  /** @param backend sets up podman's networks: `cni` has one of our plugin. */
+  /** Configures Podman for a host. Only the `cni` backend uses the Weave Net plugin. */
   constructor(host: Host, backend: 'cni' | 'netavark' = 'cni') {
     this.#host = host;
     this.#network = backend === 'cni' ? NETWORK : 'podman';
@@ -67,7 +67,10 @@ export class PodmanHost {
     ]);
   }
 
-  /** Podman in the host's network only: what it mounts must be seen by the router. */
+  /**
+   * Runs podman in the host's network namespace. The mount namespace is shared, so that the router
+   * sees Podman's mounts.
+   */
   podman(...args: string[]): Promise<RunResult> {
     return run(this.#command(args), { env: this.#env, timeoutMs: TIMEOUT_MS });
   }
@@ -85,14 +88,14 @@ export class PodmanHost {
     return [...inside, 'podman', '--storage-driver', 'vfs', ...own, ...args];
   }
 
-  /** @throws Error with what it said. */
+  /** Runs podman and returns its output. Throws if the command fails. */
   async ok(...args: string[]): Promise<string> {
     const { code, stdout, stderr } = await this.podman(...args);
     if (code !== 0) throw new Error(`podman ${args.join(' ')}: ${code} ${stderr}`);
     return stdout.trim();
   }
 
-  /** Starts a container that sleeps. @returns its address. */
+  /** Starts an idle container and returns its IP address. */
   async start(name: string, ...options: string[]): Promise<string> {
     await this.ok(...this.#run(name, options));
     const path = `{{(index .NetworkSettings.Networks "${this.#network}").IPAddress}}`;
@@ -107,7 +110,7 @@ export class PodmanHost {
     ];
   }
 
-  /** Runs podman's service until the lab ends. */
+  /** Runs the Podman API service until the lab closes. */
   async serve(): Promise<void> {
     const address = `unix://${this.socket}`;
     const argv = this.#command(['system', 'service', '--time=0', address]);
@@ -118,7 +121,7 @@ export class PodmanHost {
     await waitFor('service of podman', TIMEOUT_MS, () => existsSync(this.socket));
   }
 
-  /** Starts one, without waiting for it. Its process is podman's. */
+  /** Starts a container without waiting, and returns a handle to the podman process. */
   begin(name: string): { kill(signal: NodeJS.Signals): void; readonly ended: Promise<void> } {
     const [program, ...args] = this.#command(this.#run(name, [])) as [string, ...string[]];
     const child = spawn(program, args, { env: { ...process.env, ...this.#env }, stdio: 'ignore' });
@@ -126,7 +129,7 @@ export class PodmanHost {
     return { kill: (signal) => void child.kill(signal), ended };
   }
 
-  /** Kills a container with its monitor, so that nobody sees it end. */
+  /** Kills a container and its conmon process, so that Podman does not notice the exit. */
   async crash(name: string): Promise<void> {
     const pids = await this.ok('inspect', '--format', '{{.State.ConmonPid}} {{.State.Pid}}', name);
     for (const pid of pids.split(' ').map(Number)) {
@@ -134,7 +137,7 @@ export class PodmanHost {
     }
   }
 
-  /** @returns full ids, in the order of the names. */
+  /** Returns the full IDs of the named containers, in the same order. */
   async ids(...names: string[]): Promise<string[]> {
     return (await this.ok('inspect', '--format', '{{.Id}}', ...names)).split('\n');
   }
@@ -148,7 +151,7 @@ export class PodmanHost {
     return (await this.podman(...ping)).code === 0;
   }
 
-  /** Removes all containers, whatever has happened. */
+  /** Force-removes all containers, ignoring errors. */
   async close(): Promise<void> {
     await this.podman('rm', '-f', '-a', '-t', '0');
   }
@@ -158,7 +161,7 @@ export class PodmanHost {
   }
 }
 
-/** Podman can use CNI networks and run containers here. Else skips the test, with the reason. */
+/** Returns whether Podman is usable with its CNI backend, and skips the test if not. */
 export function requirePodman(t: TestContext, host: Host): boolean {
   assertDeclared('podman');
   if (!requireRealRoot(t)) return false;
@@ -169,7 +172,7 @@ export function requirePodman(t: TestContext, host: Host): boolean {
   mkdirSync(container);
   const config = join(container, 'containers.conf');
   writeFileSync(config, '[network]\nnetwork_backend = "cni"\n');
-  // Not the machine's own storage, which may belong to another driver.
+  // Use temporary storage, because the test machine's storage may use a different driver.
   const storage = ['--storage-driver', 'vfs', '--root', container, '--runroot', container];
   const info = spawnSync('podman', [...storage, 'info', '--format', '{{.Host.NetworkBackend}}'], {
     env: { ...process.env, CONTAINERS_CONF: config },

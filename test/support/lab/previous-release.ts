@@ -1,4 +1,4 @@
-/** The last release of this project, built from its tag. */
+/** Builds the previous release of this project from its Git tag. */
 import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
@@ -10,8 +10,8 @@ const BUILD_MS = 600_000;
 const GIT = ['git', '-C', projectRoot];
 
 /**
- * The first call for a tag takes a minute; the result stays in `.tmp/`.
- * @returns the tag and its `weaver`; null after skipping the test.
+ * Returns the previous release's tag and the path of its `weaver`. Skips the test and returns null
+ * if there is no such tag. The first build takes about a minute and is cached in `.tmp/`.
  */
 export async function requirePreviousRelease(
   t: Pick<TestContext, 'skip'>,
@@ -29,7 +29,7 @@ export async function requirePreviousRelease(
   return { tag, weaver: join(folder, 'dist/router/main.js') };
 }
 
-/** The folder appears only when it is complete. */
+/** Builds a commit in a temporary directory, which is renamed to `folder` on success. */
 async function build(commit: string, folder: string): Promise<void> {
   mkdirSync(dirname(folder), { recursive: true });
   const started = mkdtempSync(`${folder}.`);

@@ -1,26 +1,26 @@
 /**
- * Starts a router of the original program in a lab, for tests of compatibility and comparisons.
- * The user says where its binary is; the project neither contains nor builds it.
+ * Runs a Weave Net 2 router in a lab, for interoperability tests and benchmarks. The user must
+ * supply the binary.
  */
 import type { RouterKind } from './host.js';
 
-/** Environment variable with the path of the original's `weaver` binary. */
+/** Environment variable that holds the path of the Weave Net 2 `weaver` binary. */
 export const REAL_ROUTER_VARIABLE = 'WEAVE_REAL_ROUTER';
 
 /**
- * With its allocator the original looks at the namespace of process 1, which must be the host's: so
- * it is started as process 1 of a namespace of its own. Its process id is not the one we see then.
+ * With IPAM enabled, Weave Net 2 treats the network namespace of PID 1 as the host's, so it runs as
+ * PID 1 in a new PID namespace. The PID that the lab sees is then that of `unshare`.
  */
 const AS_FIRST_PROCESS = ['unshare', '--pid', '--fork', '--kill-child', '--mount-proc'];
 
 export interface RealRouterOptions {
-  /** It serves names on 127.0.0.1, without resolvers. */
+  /** Whether the router serves DNS on 127.0.0.1. */
   readonly names?: boolean;
-  /** It is to be given a range. */
+  /** Whether the test will give the router an IPAM range. */
   readonly allocates?: boolean;
 }
 
-/** @param binary path of the original's `weaver`. Needs the program iptables on this machine. */
+/** Returns a `RouterKind` for the Weave Net 2 `weaver` at `binary`. Requires iptables. */
 export function realRouter(binary: string, options: RealRouterOptions = {}): RouterKind {
   const { names = false, allocates = false } = options;
   const naming = names ? ['--dns-listen-address', '127.0.0.1:53'] : ['--no-dns'];
@@ -32,7 +32,8 @@ export function realRouter(binary: string, options: RealRouterOptions = {}): Rou
       ...['--no-fastdp', '--datapath', '', '--docker-api', ''],
       ...naming,
       ...['--db-prefix', `${host.folder}/real`, '--proc-path', '/proc', '--host-root', '/'],
-      // Its control API on a Unix socket, like ours, so that a test reaches both the same way.
+      // Serve the control API on a Unix socket, so that tests reach both router versions the same
+      // way.
       ...['--http-addr', host.socketPath],
       ...args,
       ...peers,

@@ -1,6 +1,7 @@
 /**
- * Underlays that several tests use. Hosts have IPv4 addresses unless the test or the runner says
- * otherwise (`underlay.ts`): 2001:db8:1::n for 198.51.100.n, and 2001:db8:2::n for 203.0.113.n.
+ * Underlay topologies shared by many tests. Hosts use IPv4 unless the test or the runner selects
+ * IPv6 (see `underlay.ts`). 198.51.100.n corresponds to 2001:db8:1::n, and 203.0.113.n to
+ * 2001:db8:2::n.
  */
 
 import { dirname, join } from 'node:path';
@@ -21,14 +22,14 @@ import {
 export const BAD_CABLE = join(dirname(fileURLToPath(import.meta.url)), 'bad-cable.js');
 
 /**
- * Hosts 1…n on one Ethernet switch.
+ * Creates hosts 1 to n on a single Ethernet switch.
  *
  *   h1 198.51.100.1 ──┐
  *   h2 198.51.100.2 ──┼── switch
  *   hn 198.51.100.n ──┘
  *
- * The switch's ports are called `h1`, `h2`, … The MTU of a port limits what the switch passes on,
- * silently, like a switch does.
+ * The switch ports are named `h1`, `h2` and so on. The switch silently drops frames that exceed a
+ * port's MTU.
  */
 export function switchedHosts(
   lab: Lab,
@@ -37,7 +38,7 @@ export function switchedHosts(
     mtu?: number;
     kinds?: readonly RouterKind[];
     network?: UnderlayNetwork;
-    /** Of all hosts, or of each. */
+    /** IP families of the underlay, either for all hosts or per host. */
     underlay?: Underlay | readonly Underlay[];
   } = {},
 ): { hosts: Host[]; switchNetns: string } {
@@ -58,12 +59,12 @@ export function switchedHosts(
 }
 
 /**
- * Two hosts in different networks, an IP router between them.
+ * Creates two hosts in different subnets, connected by an IP gateway.
  *
  *   h1 198.51.100.1 ── .254 [gateway] 203.0.113.254 ── h2 203.0.113.1
  *
- * The gateway's interfaces are `left` and `right`. It sends ICMP when a packet does not fit.
- * @param masquerade the gateway hides h1 behind its own address and changes source ports.
+ * The gateway's interfaces are `left` and `right`. It sends an ICMP error when a packet exceeds the
+ * MTU. With `masquerade`, it also applies source NAT with random ports to h1's traffic.
  */
 export function routedHosts(
   lab: Lab,
@@ -82,7 +83,7 @@ export function routedHosts(
     const gateways = underlayAddresses(254, underlay, network);
     lab.ip(gatewayNetns, addAddresses(gateways, device));
     lab.ip(netns, addAddresses(underlayAddresses(1, underlay, network), 'eth0'));
-    // With masquerading, h2 can only answer what the gateway translated.
+    // With masquerading, h2 has no route to h1 and can only reply to translated traffic.
     if (masquerade && device === 'right') continue;
     lab.ip(
       netns,
@@ -111,7 +112,7 @@ export function routedHosts(
 }
 
 /**
- * Two hosts and a cable that loses, reorders and delays frames in both directions.
+ * Creates two hosts connected by a link that drops, reorders and delays frames in both directions.
  *
  *   h1 198.51.100.1 ══ bad-cable.ts ══ 198.51.100.2 h2
  */

@@ -1,36 +1,36 @@
 /**
- * Underlay addresses of a lab's hosts: IPv4, IPv6 or both. A test may choose; the others take what
- * the runner was told, `npm test -- e2e --underlay 6`.
+ * Underlay addressing for lab hosts: IPv4, IPv6 or dual-stack. Tests that don't choose use the
+ * runner's setting, as in `npm test -- e2e --underlay 6`.
  */
 import { familyOf, parseIp } from '../../../core/ip.js';
 
-/** `both`: others call the host by its IPv6 address. */
+/** The IP families of a host. With `both`, peers connect to the IPv6 address. */
 export type Underlay = '4' | '6' | 'both';
 
 export const UNDERLAYS: readonly string[] = ['4', '6', 'both'] satisfies Underlay[];
 
-/** The runner sets it for all test files. */
+/** Environment variable through which the runner passes `--underlay` to the test files. */
 export const UNDERLAY_VARIABLE = 'WEAVE_TEST_UNDERLAY';
 
 export const usualUnderlay = (): Underlay => (process.env[UNDERLAY_VARIABLE] ?? '4') as Underlay;
 
-/** One Ethernet: what stands before the number of a host. */
+/** The address prefixes of one Ethernet segment. Appending a host number gives an address. */
 export interface UnderlayNetwork {
-  /** Of a /24. */
+  /** Prefix of a /24, such as `198.51.100.`. */
   readonly ipv4: string;
-  /** Of a /64. */
+  /** Prefix of a /64, such as `2001:db8:1::`. */
   readonly ipv6: string;
 }
 
-/** Where hosts are unless a test wants more networks. */
+/** The default underlay network. */
 export const NEAR: UnderlayNetwork = { ipv4: '198.51.100.', ipv6: '2001:db8:1::' };
 export const FAR: UnderlayNetwork = { ipv4: '203.0.113.', ipv6: '2001:db8:2::' };
-/** For options like `--trusted-subnets`. */
+/** The subnets of the default network, for options such as `--trusted-subnets`. */
 export const NEAR_SUBNETS = '198.51.100.0/24,2001:db8:1::/64';
 
 /**
- * @param number 1…254; the last part of the address is written so in both families.
- * @returns one address or two; others call the first.
+ * Returns a host's underlay addresses. Peers connect to the first one.
+ * @param number Host number from 1 to 254, used verbatim as the last part of both addresses.
  */
 export function underlayAddresses(
   number: number,
@@ -42,11 +42,11 @@ export function underlayAddresses(
   return underlay === '6' ? [ipv6] : [ipv6, ipv4];
 }
 
-/** @returns the largest packet of workloads that an encrypted datagram carries, in bytes. */
+/** Returns the largest workload packet, in bytes, that fits in one encrypted datagram. */
 export const sealedMtu = (underlayMtu: number): number =>
   underlayMtu - (usualUnderlay() === '4' ? 88 : 108);
 
-/** Gives them to an interface, usable at once. @returns commands for `lab.ip` */
+/** Returns `lab.ip` commands that add the addresses to an interface, skipping IPv6 DAD. */
 export function addAddresses(addresses: readonly string[], device: string): string[] {
   return addresses.map((address) =>
     isIpv6Text(address)
@@ -55,7 +55,7 @@ export function addAddresses(addresses: readonly string[], device: string): stri
   );
 }
 
-/** @param side `saddr` or `daddr`. @returns what matches the address in a rule of nftables. */
+/** Returns an nftables expression that matches the source or destination address. */
 export function nftMatch(side: 'saddr' | 'daddr', address: string): string {
   return `${isIpv6Text(address) ? 'ip6' : 'ip'} ${side} ${address}`;
 }

@@ -1,6 +1,6 @@
 /**
- * Debian's user-mode Linux: a kernel that runs as a process, with this machine's files read-only.
- * For tests of what the machine's own kernel may lack. Source: user-mode-linux(1).
+ * Boots Debian's User-mode Linux with the test machine's file system mounted read-only, to test
+ * features that the machine's own kernel may lack. Source: user-mode-linux(1).
  */
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -14,9 +14,9 @@ const MODULES = '/usr/lib/uml/modules';
 const END = 'end of the script';
 
 export interface UserModeLinux {
-  /** Folder of its modules. */
+  /** Directory containing the kernel modules. */
   readonly modules: string;
-  /** Runs a shell script as its only process. @returns what the script printed. */
+  /** Boots the kernel, runs a shell script as init and returns the script's output. */
   run(script: string, timeoutMs: number): Promise<string>;
 }
 
@@ -39,8 +39,9 @@ async function runScript(script: string, timeoutMs: number): Promise<string> {
 }
 
 /**
- * @param folder for its files @param script its only process; it powers off afterwards
- * @param hardware words for the kernel: memory, network cards
+ * Returns the command that boots the kernel, runs `script` as init and powers off.
+ * @param folder Directory for the init script and runtime files.
+ * @param hardware Kernel arguments for memory and network interfaces.
  */
 export function bootCommand(folder: string, script: string, hardware: readonly string[]): string[] {
   const init = join(folder, 'init');
@@ -49,7 +50,7 @@ export function bootCommand(folder: string, script: string, hardware: readonly s
     `export HOME=/root PATH=${process.env['PATH']}`,
     'mount -t proc proc /proc && mount -t sysfs sysfs /sys && mount -t tmpfs tmpfs /run',
     'mkdir /run/netns',
-    // Otherwise the kernel's messages mix with those of the script.
+    // Silence kernel messages, which would mix with the script's output.
     'echo 1 > /proc/sys/kernel/printk',
     script,
     `echo "${END}"`,

@@ -1,7 +1,6 @@
 /**
- * A virtual machine as the bridge sees it: a card with an address of its own behind a port that
- * others made. Inside is a network namespace, which starts quickly. It can be switched off, and
- * moved while it runs.
+ * Simulates a VM using a network namespace. The bridge sees a NIC with its own MAC address on a
+ * port that the router did not create. The VM can be powered off or live-migrated.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
@@ -20,7 +19,10 @@ export class VirtualMachine {
   readonly #port: string;
   host: Host;
 
-  /** It is on, and has no address yet. @param number 1…99, of its card. */
+  /**
+   * Creates a running VM with no IP address. `number` (1 to 99) determines its MAC address and port
+   * name.
+   */
   constructor(host: Host, label: string, number: number) {
     this.host = host;
     this.netns = host.lab.addNetns(label);
@@ -41,12 +43,12 @@ export class VirtualMachine {
     this.host.lab.ip(this.host.netns, [`link delete ${this.#port}`]);
   }
 
-  /** Everything inside goes on. */
+  /** Live-migrates the VM to another host. */
   moveTo(host: Host): void {
     runSync(['ip', '-n', this.host.netns, 'link', 'set', this.#port, 'netns', host.netns]);
     this.host = host;
     this.#plug();
-    // Hypervisors tell the network where the card is now, by RARP, several times.
+    // Announce the new location with repeated RARP broadcasts, as hypervisors do.
     const frame = ethernet({ from: this.mac, to: BROADCAST }, RARP, Buffer.alloc(46));
     for (const afterMs of [0, 50, 200, 550, 1500]) {
       setTimeout(
@@ -61,7 +63,7 @@ export class VirtualMachine {
     lab.ip(netns, [`link set ${this.#port} master weave up`]);
   }
 
-  /** @returns how long it took until it had an address; null: it has none. */
+  /** Starts a DHCP client. Returns the milliseconds taken to get an address, or null on timeout. */
   async ask(
     client: (typeof DHCP_CLIENTS)[number],
     name: string,
@@ -77,7 +79,7 @@ export class VirtualMachine {
     return null;
   }
 
-  /** Without its prefix. */
+  /** Returns the VM's IPv4 address without the prefix length, or null if it has none. */
   async address(): Promise<string | null> {
     const { stdout } = await this.exec('ip', '-4', '-o', 'address', 'show', 'eth0');
     return /inet ([\d.]+)\//.exec(stdout)?.[1] ?? null;

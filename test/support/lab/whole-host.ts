@@ -1,6 +1,7 @@
 /**
- * A host with files, processes and a name of its own, on which commands are typed as in a terminal.
- * It begins with a copy of this machine's files, in the state that the package leaves.
+ * A lab host with its own file system, PID namespace and hostname, on which tests run commands in a
+ * terminal. It starts from an overlay of the test machine's files, as if the package had just been
+ * installed.
  */
 import { spawn } from 'node:child_process';
 import { createHash } from 'node:crypto';
@@ -18,7 +19,10 @@ import type { Host } from './host.js';
 const BOOT_DEADLINE_MS = 10_000;
 const IMAGES = ['busybox', 'nginx', 'redis'];
 
-/** $1: an empty folder. $2: the host's name. Others: what is shared with this machine. */
+/**
+ * Boot script. Its arguments are an empty directory, the hostname and any paths to share with the
+ * test machine.
+ */
 const BOOT = `
 folder=$1 name=$2; shift 2
 mount -t tmpfs host "$folder"
@@ -53,12 +57,12 @@ export class WholeHost {
     this.#pid = pid;
   }
 
-  /** @param names addresses of all hosts by name. */
+  /** Boots the host. `names` maps hostnames to addresses for /etc/hosts. */
   static async boot(host: Host, names: Readonly<Record<string, string>>): Promise<WholeHost> {
     const { lab, netns, nickname } = host;
     const folder = join(host.folder, 'files');
     mkdirSync(folder);
-    // Not by `ip netns exec`, which hides the control groups.
+    // Use nsenter, because `ip netns exec` hides the cgroup mounts.
     const inside = [`--net=/run/netns/${netns}`, 'unshare', '--mount', '--uts', '--pid'];
     const shell = ['--fork', '--kill-child', 'sh', '-ec', BOOT, 'sh', folder, nickname];
     const argv = [...inside, ...shell, projectRoot, process.execPath];
@@ -91,7 +95,7 @@ export class WholeHost {
     chmodSync(file, mode);
   }
 
-  /** With an image that contains busybox only, under the names of many. */
+  /** Starts Docker and imports a busybox image under each name in IMAGES. */
   async startDocker(): Promise<void> {
     packImage(`/proc/${this.#pid}/root/tmp`);
     await this.ok(`dockerd --storage-driver=vfs >/var/log/dockerd.log 2>&1 &
@@ -101,15 +105,15 @@ export class WholeHost {
       done`);
   }
 
-  /** Types a command. @returns what the terminal shows, and the exit code. */
+  /** Runs a command in a pseudo-terminal, and returns its exit code and visible output. */
   async type(command: string): Promise<{ readonly code: number | null; readonly output: string }> {
-    // What one command sets, the next one sees.
+    // Preserve exported variables from one command to the next.
     const session = `. /run/session 2>/dev/null; ${command}\ncode=$?; export -p >/run/session; exit $code`;
     this.#write('/run/command', session);
     const { code, stdout } = await this.#run([
       ...['script', '--quiet', '--return', '--command', 'bash /run/command', '/dev/null'],
     ]);
-    // Later text stands over earlier one, and colours are none.
+    // Strip colours and any text that was overwritten after a carriage return.
     const output = stripVTControlCharacters(stdout)
       .replaceAll('\r\n', '\n')
       .replaceAll(/^.*\r/gm, '')

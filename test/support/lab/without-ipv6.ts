@@ -1,6 +1,6 @@
 /**
- * Turns into another program for which the kernel has no IPv6, as with `ipv6.disable=1`: it gets no
- * such sockets, and there are no settings.
+ * Executes a command as if the kernel had been booted with `ipv6.disable=1`: creating IPv6 sockets
+ * fails, and the IPv6 sysctls are hidden.
  *
  *   node without-ipv6.js PROGRAM ARGUMENT...
  *
@@ -17,7 +17,7 @@ const REFUSE = 0x0005_0000 | 97;
 const ALLOW = 0x7fff_0000;
 
 const [LOAD, JUMP_IF_EQUAL, RETURN] = [0x20, 0x15, 0x06];
-/** Code, steps if true, steps if false, operand. */
+/** Classic BPF program. Each instruction is: opcode, jump if true, jump if false, operand. */
 const FILTER = [
   [LOAD, 0, 0, 0],
   [JUMP_IF_EQUAL, 0, 3, SOCKET_CALL],
@@ -43,7 +43,7 @@ for (const [i, [operation, ifTrue, ifFalse, operand]] of FILTER.entries()) {
 }
 loadFilter(new Uint8Array(code.buffer));
 
-// Node has them closed when another program takes its place.
+// Clear the close-on-exec flag that Node sets on the standard streams.
 for (const fd of [0, 1, 2]) fcntl(fd, SET_FD_FLAGS, 0);
 const hide = 'mount -t tmpfs none /proc/sys/net/ipv6; exec "$@"';
 const argv = ['unshare', '-m', '--propagation=slave', 'sh', '-c', hide, 'sh'];

@@ -1,4 +1,7 @@
-/** A workload of a lab: a namespace on a host's bridge, with tools to move traffic. */
+/**
+ * A lab workload: a network namespace attached to a host's bridge, with helpers for generating
+ * traffic.
+ */
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -19,7 +22,7 @@ export interface PingOptions {
   readonly count?: number;
   readonly intervalSeconds?: number;
   readonly payloadBytes?: number;
-  /** Do not fragment, and let path MTU discovery work. */
+  /** Whether to set the Don't Fragment bit. */
   readonly df?: boolean;
 }
 
@@ -36,12 +39,12 @@ export class Workload {
     this.cidr = cidr;
   }
 
-  /** Overlay address without prefix. */
+  /** The overlay address without its prefix length. */
   get address(): string {
     return this.cidr.split('/')[0] as string;
   }
 
-  /** @param options of `weave attach`. */
+  /** Attaches a new workload with a fixed address. `options` are passed to `weave attach`. */
   static async attach(
     host: Host,
     label: string,
@@ -53,7 +56,10 @@ export class Workload {
     return workload;
   }
 
-  /** Attached with an address that the allocator chooses. @param words e.g. `net:10.36.1.0/24` */
+  /**
+   * Attaches a new workload with an address from IPAM. `words` are extra arguments such as
+   * `net:10.36.1.0/24`.
+   */
   static async join(host: Host, label: string, ...words: string[]): Promise<Workload> {
     const netns = host.lab.addNetns(label);
     const text = await host.weaveOk('attach', ...words, netns, '--output', 'json');
@@ -61,16 +67,14 @@ export class Workload {
     return new Workload(host, label, addresses[0] as string, netns);
   }
 
-  /**
-   * Plugged into the bridge by hand, for routers whose command line is not at hand.
-   * @param mtu of its interface.
-   */
+  /** Connects a new workload directly to the bridge, for routers whose CLI is not available. */
   static plug(host: Host, label: string, cidr: string, mtu: number): Workload {
     const workload = new Workload(host, label, cidr);
     const device = `v${label}`;
     host.lab.cable({ netns: host.netns, device }, { netns: workload.netns, device: 'ethwe' }, mtu);
     host.lab.ip(host.netns, [`link set ${device} master weave`]);
-    // The original captures frames before the kernel has filled in their checksums.
+    // Disable checksum offload, because Weave Net 2 captures frames before the kernel fills in
+    // checksums.
     runSync(['ip', 'netns', 'exec', workload.netns, 'ethtool', '-K', 'ethwe', 'tx', 'off']);
     host.lab.ip(workload.netns, [`addr add ${cidr} dev ethwe`, 'route add 224.0.0.0/4 dev ethwe']);
     return workload;
@@ -82,8 +86,8 @@ export class Workload {
 
   async ping(address: string, options: PingOptions = {}): Promise<PingResult> {
     const { count = 3, intervalSeconds = 0.1, payloadBytes = 56, df = false } = options;
-    // Without a deadline ping waits only twice the longest round trip for its last answer, which
-    // a busy machine exceeds.
+    // Without a deadline, ping waits only twice the maximum RTT for the last reply, which is too
+    // short on a loaded machine.
     const deadlineSeconds = Math.ceil(count * intervalSeconds + underLoad(2_000) / 1000);
     const flags = ['-n', '-c', `${count}`, '-i', `${intervalSeconds}`, '-w', `${deadlineSeconds}`];
     if (df) flags.push('-M', 'do');
@@ -96,21 +100,22 @@ export class Workload {
     };
   }
 
-  /** Whether one echo request is answered; for polling. */
+  /** Sends a single ping and returns whether it was answered. */
   async reaches(address: string): Promise<boolean> {
     return (await this.exec(['ping', '-n', '-c', '1', '-W', '1', address])).code === 0;
   }
 
-  /** Starts a verb of `agent.ts` in the background; its output goes to the log. */
+  /** Starts an `agent.ts` command in the background, with its output going to a log. */
   agent(verb: string, ...args: string[]): BackgroundProcess {
     const label = `${this.label}-${verb}`;
     return this.host.lab.start(this.netns, [process.execPath, AGENT, verb, ...args], { label });
   }
 
   /**
-   * Counts the datagrams that arrive at a port from now on, by their text.
-   * @param options.count how many different ones are to come. @param options.group multicast.
-   * @returns once the port is open, a function that waits for the result.
+   * Starts counting the datagrams that arrive on a port, by payload. Once the port is open, returns
+   * a function that waits for the counts.
+   * @param options.count Number of distinct payloads to expect.
+   * @param options.group Multicast group to join.
    */
   async collect(
     port: number,
@@ -127,13 +132,13 @@ export class Workload {
     };
   }
 
-  /** Runs a verb of `agent.ts` to its end. @returns the JSON object it printed. */
+  /** Runs an `agent.ts` command and returns its JSON result. */
   async agentResult<T>(timeoutMs: number, verb: string, ...args: string[]): Promise<T> {
     return agentIn<T>(this.netns, timeoutMs, verb, ...args);
   }
 }
 
-/** Runs a verb of `agent.ts` in any namespace. */
+/** Runs an `agent.ts` command in the given namespace and returns its JSON result. */
 export async function agentIn<T>(
   netns: string,
   timeoutMs: number,

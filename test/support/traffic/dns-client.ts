@@ -1,20 +1,23 @@
-/** Asks DNS from inside a namespace, with the programs that users have. */
+/** Sends DNS queries from inside a network namespace using `dig`. */
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import type { Lab } from '../lab/lab.js';
 
 export interface DigAnswer {
   readonly status: string;
-  /** `qr aa rd ra` */
+  /** Header flags, such as `qr`, `aa`, `rd` and `ra`. */
   readonly flags: readonly string[];
-  /** Records of the answer section, words separated by one blank. */
+  /** Records in the answer section, with fields separated by single spaces. */
   readonly answers: readonly string[];
   readonly authorities: readonly string[];
 }
 
-/** Everything that dig is told before the name. */
+/** The dig command and the options common to all queries. */
 const DIG = ['dig', '+time=2', '+tries=1', '+noedns', '+nocookie'];
 
-/** @param words name, type and options of dig. @throws Error if nobody answers. */
+/**
+ * Runs dig with the given name, type and options, and parses the response. Throws if there is no
+ * response.
+ */
 export async function dig(
   lab: Lab,
   netns: string,
@@ -36,7 +39,7 @@ function section(text: string, name: string): string[] {
   return body === undefined ? [] : body.split('\n').map((line) => line.replaceAll(/\s+/g, ' '));
 }
 
-/** Data of the answers alone, sorted. */
+/** Returns the sorted record data from the answer section, like `dig +short`. */
 export async function digShort(
   lab: Lab,
   netns: string,
@@ -47,7 +50,7 @@ export async function digShort(
   return answers.map((answer) => answer.split(' ').slice(4).join(' ')).sort();
 }
 
-/** What programs in the namespace find as /etc/resolv.conf; goes with the lab. */
+/** Sets /etc/resolv.conf for processes in the namespace until the lab closes. */
 export function setResolvConf(lab: Lab, netns: string, text: string): void {
   const folder = `/etc/netns/${netns}`;
   mkdirSync(folder, { recursive: true });

@@ -1,6 +1,6 @@
 /**
- * Frames made by hand, as a pod with CAP_NET_RAW can send them. Each carries a mark, so that a
- * witness knows it again whatever is around it.
+ * Builds raw frames such as a pod with CAP_NET_RAW could send. Frames carry a mark, so that a
+ * receiver can identify them regardless of encapsulation.
  *
  *   mark: "WvMk" 4 | number 4, big-endian
  *
@@ -22,7 +22,7 @@ export function marked(mark: number): Buffer {
   return bytes;
 }
 
-/** @returns null for a frame without a mark. */
+/** Returns the frame's mark, or null if it has none. */
 export function markOf(frame: Uint8Array): number | null {
   const bytes = Buffer.from(frame.buffer, frame.byteOffset, frame.length);
   const at = bytes.indexOf(MAGIC);
@@ -40,7 +40,7 @@ export interface Ends {
   readonly to: string;
 }
 
-/** @param tags of 802.1Q, outermost first. */
+/** Builds an Ethernet frame. `tags` are 802.1Q tags, outermost first. */
 export function ethernet(
   macs: Ends,
   type: number,
@@ -63,10 +63,10 @@ function checksum(...parts: readonly Uint8Array[]): number {
 
 export interface Ipv4Options {
   readonly id?: number;
-  /** In bytes, a multiple of 8. */
+  /** Fragment offset in bytes. Must be a multiple of 8. */
   readonly fragmentOffset?: number;
   readonly moreFragments?: boolean;
-  /** Of the header, a multiple of 4 bytes. */
+  /** IP header options. The length must be a multiple of 4 bytes. */
   readonly options?: Uint8Array;
   readonly ttl?: number;
 }
@@ -93,7 +93,7 @@ export function ipv4(
   return Buffer.concat([header, payload]);
 }
 
-/** @param next number of the first header in `payload`, an extension or a transport. */
+/** Builds an IPv6 packet. `next` is the protocol number of the first header in `payload`. */
 export function ipv6({ from, to }: Ends, next: number, payload: Uint8Array, hopLimit = 64): Buffer {
   const start = Buffer.from([0x60, 0, 0, 0]);
   const rest = Buffer.from([next, hopLimit]);
@@ -104,7 +104,7 @@ function pseudoHeader({ from, to }: Ends, protocol: number, length: number): Buf
   return Buffer.concat([ipBytes(from), ipBytes(to), u32(length), u32(protocol)]);
 }
 
-/** @param ips for the checksum; one family. */
+/** Builds a UDP datagram. `ips` is used for the checksum's pseudo-header. */
 export function udp(ips: Ends, ports: readonly [number, number], payload: Uint8Array): Buffer {
   const length = 8 + payload.length;
   const bytes = Buffer.concat([u16(ports[0]), u16(ports[1]), u16(length), u16(0), payload]);
@@ -112,7 +112,7 @@ export function udp(ips: Ends, ports: readonly [number, number], payload: Uint8A
   return bytes;
 }
 
-/** A segment with data; `flags` as in the header, 2 is SYN. */
+/** Builds a TCP segment. `flags` is the header's flags byte and defaults to SYN. */
 export function tcp(
   ips: Ends,
   ports: readonly [number, number],
@@ -128,7 +128,7 @@ export function tcp(
   return bytes;
 }
 
-/** An echo request of either family. */
+/** Builds an ICMP or ICMPv6 echo request. */
 export function echo(ips: Ends, payload: Uint8Array): Buffer {
   const isIpv6 = ips.to.includes(':');
   const type = isIpv6 ? 128 : 8;
@@ -138,14 +138,20 @@ export function echo(ips: Ends, payload: Uint8Array): Buffer {
   return bytes;
 }
 
-/** Version 3. @param group 0.0.0.0: all. @param tenths of a second in which answers come. */
+/**
+ * Builds an IGMPv3 query. Group 0.0.0.0 makes it a general query, and `tenths` is the maximum
+ * response time in tenths of a second.
+ */
 export function igmpQuery(group: string, tenths = 100): Buffer {
   const bytes = Buffer.concat([Buffer.from([0x11, tenths, 0, 0]), ipBytes(group), u32(0)]);
   bytes.writeUInt16BE(checksum(bytes), 2);
   return bytes;
 }
 
-/** In a packet of its own, with the option that marks it. Answers come within 0.1 s. */
+/**
+ * Builds an IPv6 packet containing an MLD query, with Router Alert and a maximum response time of
+ * 0.1 s.
+ */
 export function mldQuery(from: string): Buffer {
   const ips = { from, to: 'ff02::1' };
   const bytes = Buffer.concat([Buffer.from([130, 0, 0, 0, 0, 100, 0, 0]), Buffer.alloc(20)]);
@@ -153,10 +159,10 @@ export function mldQuery(from: string): Buffer {
   return ipv6(ips, Protocol.hopByHop, Buffer.concat([ROUTER_ALERT, bytes]), 1);
 }
 
-/** A hop-by-hop header before ICMPv6. Source: RFC 2711. */
+/** A hop-by-hop header with the Router Alert option, followed by ICMPv6. Source: RFC 2711. */
 export const ROUTER_ALERT = Buffer.from([Protocol.icmpv6, 0, 5, 2, 0, 0, 1, 0]);
 
-/** An MLD report, version 2. @param address of the group; more may follow it. */
+/** Builds an MLDv2 report for the group `address`, with `more` appended after the record. */
 export function mldReport(ips: Ends, address: string, more: Uint8Array): Buffer {
   const record = Buffer.concat([Buffer.from([4, 0, 0, 0]), ipBytes(address)]);
   const bytes = Buffer.concat([Buffer.from([143, 0, 0, 0, 0, 0, 0, 1]), record, more]);
@@ -165,13 +171,13 @@ export function mldReport(ips: Ends, address: string, more: Uint8Array): Buffer 
 }
 
 export interface ArpFields {
-  /** 1 request, 2 reply. */
+  /** ARP opcode: 1 for a request, 2 for a reply. */
   readonly operation: number;
   readonly macs: Ends;
   readonly ips: Ends;
 }
 
-/** @param padding behind the packet, as Ethernet needs it. */
+/** Builds an ARP packet followed by `padding`. */
 export function arp({ operation, macs, ips }: ArpFields, padding: Uint8Array): Buffer {
   return Buffer.concat([
     Buffer.from([0, 1, 8, 0, 6, 4, 0, operation]),
@@ -179,7 +185,7 @@ export function arp({ operation, macs, ips }: ArpFields, padding: Uint8Array): B
   ]);
 }
 
-/** An advertisement of RFC 4861 that claims an address. */
+/** Builds a neighbour advertisement (RFC 4861) that claims the target address. */
 export function advertisement(ips: Ends, target: string, mac: string): Buffer {
   const option = Buffer.concat([Buffer.from([2, 1]), macBytes(mac)]);
   const bytes = Buffer.concat([
@@ -191,8 +197,8 @@ export function advertisement(ips: Ends, target: string, mac: string): Buffer {
 }
 
 /**
- * An error about a packet, from whoever says to have received it.
- * @param type of ICMP. @param mtu of the path, for types that carry one.
+ * Builds an ICMP or ICMPv6 error that quotes the packet `about`.
+ * @param mtu Path MTU, for the error types that carry one.
  */
 export function icmpError(
   ips: Ends,
@@ -208,12 +214,12 @@ export function icmpError(
   return bytes;
 }
 
-/** Number of the fragment header of IPv6. */
+/** Protocol number of the IPv6 fragment header. */
 export const FRAGMENT_HEADER = 44;
 
 /**
- * A packet of IPv6 in two fragments.
- * @param next header in `payload`, which is cut after `cutBytes`, a multiple of 8.
+ * Splits an IPv6 payload into two fragments at `cutBytes`, which must be a multiple of 8.
+ * @param next Protocol number of the first header in `payload`.
  */
 export function ipv6Fragments(
   ips: Ends,
@@ -232,7 +238,7 @@ export function ipv6Fragments(
   ];
 }
 
-/** The address that a Linux host gives an interface by itself. Source: RFC 4291 appendix A. */
+/** Returns the EUI-64 link-local address for a MAC address. Source: RFC 4291 appendix A. */
 export function linkLocal(mac: string): string {
   const [a = 0, b = 0, c = 0, d = 0, e = 0, f = 0] = macBytes(mac);
   const groups = [((a ^ 2) << 8) | b, (c << 8) | 0xff, 0xfe00 | d, (e << 8) | f];

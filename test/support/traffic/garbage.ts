@@ -1,15 +1,16 @@
-/** Bad bytes for a router's ports, the same ones for the same seed. */
+/** Generates reproducible malformed input for a router's ports. */
 
-/** xorshift32: small, fast and repeatable; nothing here needs more. */
+/** A small deterministic PRNG (xorshift32). */
 export class SeededNumbers {
   #state: number;
 
   constructor(seed: number) {
-    // Neighbouring seeds must not give neighbouring states; zero would stay zero for ever.
+    // Scramble the seed so that similar seeds diverge. The state must not be zero, or it would stay
+    // zero.
     this.#state = (Math.imul(seed + 1, 0x9e3779b1) ^ 0x5bd1e995) >>> 0 || 1;
   }
 
-  /** Uniform in 0 … 2^32 − 1. */
+  /** Returns a uniformly distributed 32-bit unsigned integer. */
   uint32(): number {
     let x = this.#state;
     x ^= x << 13;
@@ -31,10 +32,10 @@ export function seededBytes(seed: number, count: number): Uint8Array {
   return bytes;
 }
 
-/** A valid header of a TCP session: magic, lowest and highest protocol version. */
+/** A valid protocol header: the magic string and the minimum and maximum protocol versions. */
 const GREETING = Buffer.from('weave\x01\x02', 'latin1');
 
-/** Random bytes, a valid greeting with random bytes behind it, or zeros, of up to 3 kB. */
+/** Returns up to about 3 kB of zeros, random bytes, or a valid header followed by random bytes. */
 export function garbageInput(seed: number): Uint8Array {
   const numbers = new SeededNumbers(seed);
   const body = seededBytes(seed, numbers.below(3000));
@@ -44,7 +45,7 @@ export function garbageInput(seed: number): Uint8Array {
     case 1:
       return Buffer.concat([GREETING, body]);
     case 2:
-      // A length of up to 4 GiB in front, as a hostile peer would claim it.
+      // Claim a message length of 4 GiB, as a malicious peer might.
       return Buffer.concat([GREETING, Buffer.from([0]), Buffer.from([255, 255, 255, 255]), body]);
     default:
       return body;

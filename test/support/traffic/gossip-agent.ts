@@ -1,5 +1,5 @@
 /**
- * A peer that knows the password, connects to a router, and says one thing on a gossip channel.
+ * Test peer that connects to a router with the password and sends one message on a gossip channel.
  *
  *   WEAVE_PASSWORD=… node gossip-agent.js ADDRESS CHANNEL HEX
  */

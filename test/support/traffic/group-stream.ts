@@ -1,4 +1,4 @@
-/** A steady stream to a multicast group, and a listener that notes how fast it gets it. */
+/** Sends a constant-rate multicast stream, and measures join latency and gaps at a receiver. */
 import { createSocket } from 'node:dgram';
 import { isIPv6 } from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -30,14 +30,14 @@ export async function stream(
 }
 
 export interface Listened {
-  /** From joining to the first datagram; null: there was none. */
+  /** Time from joining the group to the first datagram, or null if none arrived. */
   readonly firstMs: number | null;
   readonly datagrams: number;
-  /** Between two datagrams, or after the last one. */
+  /** Longest gap between datagrams, or after the last datagram. */
   readonly longestSilenceMs: number;
 }
 
-/** Joins, and leaves after so long. */
+/** Joins a multicast group for `forMs` milliseconds and returns reception statistics. */
 export async function listen(group: string, port: number, forMs: number): Promise<Listened> {
   const socket = open(group);
   await new Promise<void>((resolve) => socket.bind(port, resolve));

@@ -1,17 +1,17 @@
 /**
- * A peer that knows the password and abuses it; started by the lab with `ip netns exec`. Prints
- * one JSON object when it is done: {sessions, messages}.
+ * Malicious peer that knows the password and tries to exhaust a router's resources. The lab runs it
+ * in a network namespace, and it prints {sessions, messages} as JSON when it finishes.
  *
  *   VERB HOST PORT PASSWORD MILLISECONDS
  *
- *   strangers    a thousand sockets that say nothing, or one byte now and then
- *   partial      sessions that each begin a message of 10 MiB and do not end it
- *   topology     news of ten thousand peers with a hundred links each, again and again
- *   invented     one message that names nine thousand hosts, each with some links
- *   surrogates   gossip, broadcasts and unicasts of ten thousand invented channels
- *   control      overlay control messages and unknown tags as fast as they go
- *   deaf         sessions that never read, and one that makes all others be told things
- *   churn        sessions that come and go
+ *   strangers    opens 1,000 sockets that stay idle or trickle single bytes
+ *   partial      starts a 10 MiB message on each session and never finishes it
+ *   topology     repeatedly announces 9,000 peers with 100 links each
+ *   invented     announces 9,000 fake peers in a single message
+ *   surrogates   sends gossip, broadcasts and unicasts on 10,000 unknown channels
+ *   control      floods overlay control messages and unknown tags
+ *   deaf         opens sessions that never read, and floods them from another session
+ *   churn        opens and closes sessions continuously
  */
 import { connect, type Socket } from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -39,7 +39,7 @@ function openSocket(): Promise<Socket | null> {
   });
 }
 
-/** A session as an original router would have it, but for what is said in it. */
+/** A session that performs the Weave Net 2 handshake and then sends arbitrary messages. */
 class Session {
   readonly name = nextName++ as PeerName;
   readonly #socket: Socket;
@@ -63,7 +63,7 @@ class Session {
         },
         doorkeeper: membersOf(this.name, utf8(password)),
         minVersion: 1,
-        // As an original, which needs nothing but the password.
+        // Use protocol version 2, which requires only the password.
         maxVersion: 2,
         trustsRemote: false,
         overlays: ['sleeve'],
@@ -96,7 +96,7 @@ class Session {
     return session;
   }
 
-  /** Waits while the socket is full, up to a moment. */
+  /** Sends a message, and waits up to 500 ms if the socket buffer is full. */
   async say(tag: number, payload: Uint8Array): Promise<void> {
     if (!this.open || !this.#connection.send(tag, payload)) return;
     count.messages++;
@@ -104,7 +104,7 @@ class Session {
     await Promise.race([new Promise((go) => this.#socket.once('drain', go)), delay(500)]);
   }
 
-  /** Bytes past the framing. */
+  /** Writes raw bytes to the socket, bypassing message framing. */
   raw(bytes: Uint8Array): void {
     if (this.open) this.#socket.write(bytes);
   }
@@ -117,7 +117,7 @@ class Session {
     this.#socket.destroy();
   }
 
-  /** @returns false if the socket is full. */
+  /** Executes the connection's pending actions. Returns false if the socket buffer is full. */
   #pump(): boolean {
     let free = true;
     for (;;) {
@@ -143,7 +143,7 @@ async function sessions(wanted: number): Promise<Session[]> {
   return made;
 }
 
-/** Calls until the time is over, letting timers and sockets have their turn. */
+/** Calls `act` repeatedly until the deadline, periodically yielding to the event loop. */
 async function untilEnd(act: (round: number) => Promise<void>): Promise<void> {
   for (let round = 0; performance.now() < endMs; round++) {
     await act(round);
@@ -183,7 +183,7 @@ async function topology(): Promise<void> {
       const connections = linkMap([...links, link(session?.name ?? 0)]);
       return entry(1 + first + p, { version: BigInt(round + 1), connections });
     });
-    // Whoever is not reachable is collected, so our own entry leads to the first of them.
+    // Unreachable peers are garbage-collected, so link this peer's own entry to the fake ones.
     const own = entry(session?.name ?? 0, {
       version: BigInt(round + 1),
       connections: linkMap(Array.from({ length: 9_000 }, (_, i) => link(i + 1))),
@@ -191,7 +191,7 @@ async function topology(): Promise<void> {
     const payload = encodeTopology([own, ...peers]);
     const source = session?.name as PeerName;
     await session?.say(TAG.gossip, encodeGossip({ channel: 'topology', source, payload }));
-    // Sources by the thousand, whose broadcasts each need a way of their own.
+    // Broadcast from thousands of sources, each of which needs its own broadcast route.
     for (let i = 0; i < 50; i++) {
       const from = (1 + ((round * 50 + i) % PEERS)) as PeerName;
       const message = { channel: 'words', source: from, payload: utf8(`${round} ${i}`) };

@@ -1,6 +1,6 @@
 /**
- * What a workload with CAP_NET_RAW can do with segmentation offload: it hands the kernel large TCP
- * frames and describes their segments itself. Source: packet(7) PACKET_VNET_HDR, VIRTIO 1.2 5.1.6.
+ * Sends TCP GSO frames with a chosen segment size, as any workload with CAP_NET_RAW can. Source:
+ * packet(7) PACKET_VNET_HDR, VIRTIO 1.2 5.1.6.
  */
 import { readFileSync } from 'node:fs';
 import { parseMac } from '../../../core/mac.js';
@@ -15,16 +15,16 @@ const SOCKADDR_LL_BYTES = 20;
 const VNET_HEADER_BYTES = 10;
 const PAYLOAD_BYTES = 60_000;
 
-/** @param address e.g. `02:00:00:00:00:01`. */
+/** Converts a MAC address such as `02:00:00:00:00:01` to bytes. */
 function macBytes(address: string): Uint8Array {
   const mac = parseMac(address.trim());
   return Uint8Array.from({ length: 6 }, (_, i) => Math.floor(mac / 2 ** (40 - 8 * i)) & 0xff);
 }
 
 /**
- * Sends frames of 60 000 bytes from a device of this network namespace.
- * @param segmentBytes how the sender wants them cut.
- * @returns how many the kernel took.
+ * Sends GSO frames with 60,000-byte payloads from a local interface, and returns how many the
+ * kernel accepted.
+ * @param segmentBytes The GSO segment size to request.
  */
 export function sendLargeFrames(
   device: string,

@@ -1,4 +1,4 @@
-/** An endless ping whose pauses tell for how long traffic was interrupted. */
+/** Measures traffic interruptions from the output of a continuous ping. */
 import { closeSync, fstatSync, openSync, readSync } from 'node:fs';
 import type { BackgroundProcess } from '../lab/lab.js';
 
@@ -16,7 +16,10 @@ interface Answer {
 
 const ANSWER = /^\[([\d.]+)\] .*icmp_seq=(\d+) ttl=.*time=([\d.]+)/;
 
-/** How long requests were lost, or the first one that was answered had waited. */
+/**
+ * Returns the outage between two replies: the time covered by lost requests plus the second reply's
+ * RTT.
+ */
 function pauseBetween(before: Answer, after: Answer): number {
   const ms = after.atMs - before.atMs;
   const steps = Math.max(after.seq - before.seq, 1);
@@ -26,22 +29,22 @@ function pauseBetween(before: Answer, after: Answer): number {
 export class PingStream {
   readonly #ping: BackgroundProcess;
   readonly #answers: Answer[] = [];
-  /** How far the log has been read. */
+  /** Number of bytes already read from the log. */
   #offset = 0;
-  /** The start of a line whose end is not written yet. */
+  /** The incomplete last line from the previous read. */
   #rest = '';
 
-  /** @param ping runs `pingArguments`. */
+  /** Wraps a process that was started with `pingArguments`. */
   constructor(ping: BackgroundProcess) {
     this.#ping = ping;
   }
 
-  /** Sequence numbers that were answered, in order. */
+  /** Returns the sequence numbers of the replies, in order of arrival. */
   answered(): number[] {
     return this.#read().map(({ seq }) => seq);
   }
 
-  /** @param sinceMs of the epoch. @returns the number of answers after it. */
+  /** Returns the number of replies received after `sinceMs` (Unix milliseconds). */
   countSince(sinceMs: number): number {
     return this.#read().filter(({ atMs }) => atMs > sinceMs).length;
   }
@@ -50,22 +53,22 @@ export class PingStream {
     this.#ping.kill('SIGKILL');
   }
 
-  /** The longest run of requests that were never answered, as time. */
+  /** Returns the duration of the longest run of lost requests. */
   longestLossMs(): number {
     const answered = this.answered();
     const gaps = answered.map((seq, i) => seq - (answered[i - 1] ?? seq - 1) - 1);
     return Math.max(0, ...gaps) * PING_INTERVAL_MS;
   }
 
-  /** The longest time without an answer. Requests that waited for a router count, too. */
+  /** Returns the longest interruption, counting both lost and delayed requests. */
   longestPauseMs(): number {
     return this.longestPause().ms;
   }
 
   /**
-   * On a busy machine `ping` itself may get no processor for seconds: then nothing was sent, and no
-   * request is missing. That is no pause of the network.
-   * @param sinceMs of the epoch; answers before it are ignored.
+   * Returns the longest interruption and its start time. Gaps in which `ping` was starved of CPU
+   * and sent nothing are not counted.
+   * @param sinceMs Replies before this time (Unix milliseconds) are ignored.
    */
   longestPause(sinceMs = 0): { readonly ms: number; readonly startedAtMs: number } {
     let longest = { ms: 0, startedAtMs: sinceMs };
@@ -79,7 +82,9 @@ export class PingStream {
     return longest;
   }
 
-  /** Reads only what is new, because a stream may last for an hour. */
+  /**
+   * Returns all replies so far. Reads the log incrementally, because a stream can run for an hour.
+   */
   #read(): readonly Answer[] {
     const file = openSync(this.#ping.logPath, 'r');
     try {

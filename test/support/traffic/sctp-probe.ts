@@ -1,12 +1,12 @@
 /**
- * SCTP as far as a new association shows whether it is let pass: INIT and the INIT ACK to it, over
- * raw sockets. The runtime has no sockets for SCTP, and so needs no module of the kernel either.
+ * Tests whether SCTP is allowed by exchanging INIT and INIT ACK over raw sockets. Node has no SCTP
+ * sockets, and this approach needs no SCTP kernel module.
  *
  *   0 source port 2 | 2 destination port 2 | 4 verification tag 4 | 8 CRC32c 4, little-endian
  *   12 chunk type 1, flags 1, length 2 | 16 initiate tag 4 | 20 window 4 | 24 streams 2 + 2
  *   28 initial TSN 4 | 32 parameter: type 2, length 2, value
  *
- * INIT carries the sender's address as a parameter, so that an answer needs no header of IP.
+ * INIT carries the sender's address as a parameter, so the responder doesn't need the IP header.
  * Source: RFC 9260 3.3.2, 3.3.3, appendix A.
  */
 import { familyOf, type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../core/ip.js';
@@ -38,7 +38,10 @@ export class SctpProbe {
   readonly #memory = new Memory(MAX_BYTES);
   readonly #target = new Memory(SOCKADDR_IN6_BYTES);
 
-  /** @param ports that answer. @param onAnswer gets the port from which was asked. */
+  /**
+   * Answers INITs on `ports`, and calls `onAnswer` with a probe's source port when its INIT ACK
+   * arrives.
+   */
   constructor(ports: readonly number[], onAnswer: (sourcePort: number) => void) {
     this.#ports = new Set(ports);
     this.#onAnswer = onAnswer;
@@ -47,7 +50,7 @@ export class SctpProbe {
 
   ask({ from, to, port, sourcePort }: SctpTrip): void {
     const own = ipBytes(from);
-    // The source port is no other's in this namespace, so it serves as tag, too.
+    // The source port is unique in this namespace, so it also serves as the initiate tag.
     const parameter = { type: own.length === 4 ? 5 : 6, value: own };
     this.#send(to, packet(INIT, [sourcePort, port], { own: sourcePort, other: 0 }, parameter));
   }
@@ -58,7 +61,7 @@ export class SctpProbe {
         const length = libc.read(this.#sockets[family], this.#memory.address, MAX_BYTES);
         if (length < 0) break;
         const all = this.#memory.bytes.subarray(0, length);
-        // Only the socket of IPv4 gives the header of IP with the packet.
+        // Only IPv4 raw sockets include the IP header in received packets.
         this.#take(family === 4 ? all.subarray(((all[0] ?? 0) & 15) * 4) : all);
       }
     }
@@ -77,7 +80,7 @@ export class SctpProbe {
     this.#send(address, packet(INIT_ACK, [destination, source], tags, cookie));
   }
 
-  /** A failed sending counts like a lost packet. */
+  /** Sends a packet. Errors are treated as packet loss. */
   #send(to: Ip, bytes: Uint8Array): void {
     const target = this.#target;
     target.bytes.fill(0);
@@ -90,7 +93,7 @@ export class SctpProbe {
   }
 }
 
-/** @returns −1 where that family is turned off. */
+/** Opens a raw SCTP socket. Returns -1 if the address family is disabled. */
 const open = (family: number): number =>
   libc.socket(family, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, IPPROTO_SCTP);
 
@@ -119,7 +122,7 @@ function packet(
   return bytes;
 }
 
-/** Castagnoli, reflected. */
+/** Computes the CRC32c (Castagnoli) checksum. */
 function crc32c(bytes: Uint8Array): number {
   let rest = 0xffff_ffff;
   for (const byte of bytes) {

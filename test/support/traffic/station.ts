@@ -1,4 +1,7 @@
-/** Sockets of a network namespace in the test's own process: thousands of probes cost little. */
+/**
+ * Opens sockets in another network namespace from within the test process, which makes thousands of
+ * probes cheap.
+ */
 import { createSocket, type Socket as UdpSocket } from 'node:dgram';
 import { openSync, readSync } from 'node:fs';
 import { connect, createServer, type Socket } from 'node:net';
@@ -14,7 +17,10 @@ const STATE = Object.getOwnPropertySymbols(createSocket('udp4')).find(
   ({ description }) => description === 'state symbol',
 ) as symbol;
 
-/** Node would look the address up later, in another namespace. */
+/**
+ * Creates a UDP socket with a synchronous address lookup. Node's default lookup would finish after
+ * leaving the namespace.
+ */
 const udpSocket = (type: 'udp4' | 'udp6'): UdpSocket =>
   createSocket({
     type,
@@ -23,9 +29,12 @@ const udpSocket = (type: 'udp4' | 'udp6'): UdpSocket =>
   }).on('error', () => {});
 
 export class Station {
-  /** Connections that it has accepted. They echo. */
+  /** Accepted TCP connections, each of which echoes its input. */
   readonly accepted: Socket[] = [];
-  /** Where each of them came from: a socket that has ended no longer says so. */
+  /**
+   * Remote address of each accepted connection. It is saved because a closed socket no longer
+   * reports it.
+   */
   readonly callers: string[] = [];
   readonly #heard = new Set<string>();
   readonly #receivers: number[] = [];
@@ -33,14 +42,18 @@ export class Station {
   readonly #device: string;
   readonly #senders: Readonly<Record<'udp4' | 'udp6', UdpSocket>>;
 
-  /** @param ports at which it listens for TCP and UDP. @param device for link-local addresses */
+  /**
+   * Listens for TCP and UDP on `ports`. `device` is the interface for link-local addresses and raw
+   * frames.
+   */
   constructor(lab: Lab, netns: string, ports: readonly number[] = [], device = 'ethwe') {
     this.#path = `/run/netns/${netns}`;
     this.#device = device;
     const listen = (type: 'udp4' | 'udp6', port: number): UdpSocket => {
       const socket = udpSocket(type);
       withNetns(this.#path, () => socket.bind(port, type === 'udp4' ? '0.0.0.0' : '::'));
-      // Node drops what comes from a link-local address of an interface that it doesn't see.
+      // Read the socket directly, because Node drops datagrams from link-local addresses on
+      // interfaces in other namespaces.
       const { handle } = Reflect.get(socket, STATE) as { handle: { fd: number; recvStop(): void } };
       handle.recvStop();
       this.#receivers.push(handle.fd);
@@ -61,7 +74,7 @@ export class Station {
     }
   }
 
-  /** Texts of the datagrams that have arrived. */
+  /** Payloads of all datagrams received so far. */
   get heard(): Set<string> {
     for (const fd of this.#receivers) {
       try {
@@ -84,14 +97,14 @@ export class Station {
   }
 
   connect(host: string, port: number): Socket {
-    // Node opens the socket in the next tick.
+    // Node creates the socket on the next tick, so switch namespaces around that tick.
     process.nextTick(() => enterNetns(this.#path));
     const socket = connect({ host, port, noDelay: true }).on('error', () => {});
     process.nextTick(() => enterNetns(HOME));
     return socket.unref();
   }
 
-  /** @returns whether a connection comes about in that time. */
+  /** Returns whether a TCP connection succeeds within `waitMs`. */
   reaches(host: string, port: number, waitMs = 500): Promise<boolean> {
     const socket = this.connect(host, port);
     return new Promise<boolean>((resolve) => {

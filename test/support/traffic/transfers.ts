@@ -1,9 +1,11 @@
-/** Streams over the overlay by cipher and by the way the data plane talks to the kernel. */
+/**
+ * Helpers for testing TCP transfers over the overlay with each cipher and offload configuration.
+ */
 import { OFFLOAD_NAMES } from '../../../fastdp/io/offloads.js';
 import type { Host } from '../lab/host.js';
 import type { Workload } from '../lab/workload.js';
 
-/** Options of the router by cipher; `plain` is without a password, through the router. */
+/** Router options for each cipher. `plain` uses the userspace data path without encryption. */
 export const CIPHERS: Readonly<
   Record<string, { readonly sealed: boolean; readonly args: readonly string[] }>
 > = {
@@ -12,16 +14,16 @@ export const CIPHERS: Readonly<
   plain: { sealed: false, args: ['--no-fastdp'] },
 };
 
-/** Options of the router by what the kernel does for many frames at once. */
+/** Router options with kernel offloads enabled and disabled. */
 export const ENGINES: Readonly<Record<string, readonly string[]>> = {
   offloads: [],
   'no offloads': [`--disable=${OFFLOAD_NAMES}`],
 };
 
-/** What a bad cable does, by the test of each engine. */
+/** Loss and reordering rates for the lossy link tests. */
 export const BAD_CABLE = { lossPercent: 1, reorderPercent: 2 } as const;
 
-/** The part of the report that says how frames went. */
+/** The data plane section of a router's report. */
 export interface DataPlaneReport {
   readonly KeyChanges: number;
   readonly DatagramsSealed: number;
@@ -35,13 +37,13 @@ export async function dataPlaneOf(host: Host): Promise<DataPlaneReport> {
   return report.WeaveNet.DataPlane;
 }
 
-/** Of one TCP stream: what was sent, and what arrived. */
+/** Byte counts and hashes of one TCP stream, at the sender and at the receiver. */
 export interface Transfer {
   readonly sent: { readonly bytes: number; readonly sha256: string; readonly ms: number };
   readonly received: { readonly bytes: number; readonly sha256: string };
 }
 
-/** @throws Error if the stream breaks or takes longer than the limit. */
+/** Sends a TCP stream between two workloads. Throws if it fails or exceeds the time limit. */
 export async function transfer(
   from: Workload,
   to: Workload,
@@ -55,5 +57,5 @@ export async function transfer(
   return { sent, received };
 }
 
-/** A megabyte a second is little on any machine, however many share it. */
+/** Returns a transfer timeout that allows one minute plus one second per megabyte. */
 export const transferLimitMs = (bytes: number): number => 60_000 + Math.ceil(bytes / 1000);

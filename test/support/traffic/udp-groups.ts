@@ -1,5 +1,6 @@
 /**
- * Datagrams handed to the kernel many at a time (UDP_SEGMENT), as QUIC does, to an echo and back.
+ * Sends batches of datagrams with UDP GSO (UDP_SEGMENT), as QUIC does, and verifies the echoed
+ * replies.
  * Source: udp(7), ip(7) IP_MTU_DISCOVER.
  */
 import { createSocket, type Socket } from 'node:dgram';
@@ -15,26 +16,29 @@ const UDP_SEGMENT = 103;
 const IPPROTO_IP = 0;
 const IP_MTU_DISCOVER = 10;
 const IP_PMTUDISC_DO = 2;
-/** Odd sizes, the last one nearly fills the overlay's MTU. */
+/** Odd segment sizes. The largest nearly fills the overlay MTU. */
 const SIZES = [9, 501, 1201, 1327];
 const GROUP = 30;
-/** The last datagram of a group is shorter. */
+/** Size of the short final datagram in each batch. */
 const LAST_BYTES = 5;
 const GROUPS = 4;
-const PATIENCE_MS = 500;
+const REPLY_TIMEOUT_MS = 500;
 const ATTEMPTS = 40;
 
 export interface GroupsResult {
   readonly sent: number;
-  /** Groups of which some datagrams were lost. */
+  /** Number of batches that were resent because of loss. */
   readonly resent: number;
-  /** Datagrams that came back unlike any that was sent. */
+  /** Number of corrupted datagrams. */
   readonly changed: number;
-  /** Those that were overtaken, or did the overtaking. */
+  /** Number of datagrams that arrived out of order. */
   readonly misplaced: number;
 }
 
-/** With and without the don't-fragment bit. */
+/**
+ * Exchanges batches of every segment size with an echo server, with and without the Don't Fragment
+ * bit.
+ */
 export async function exchangeGroups(host: string, port: number): Promise<GroupsResult> {
   const total = { sent: 0, resent: 0, changed: 0, misplaced: 0 };
   for (const segmentBytes of SIZES) {
@@ -61,8 +65,8 @@ function openGrouping(isIpv6: boolean, segmentBytes: number, df: boolean): Socke
 }
 
 /**
- * @param earlier datagrams of other groups: on a busy machine they may come seconds late
- * @returns how often the group had to be sent again
+ * Sends one batch until it is echoed completely, and returns the number of retries.
+ * @param earlier Datagrams from previous batches, which can arrive seconds late under load.
  */
 async function exchange(
   socket: Socket,
@@ -75,7 +79,7 @@ async function exchange(
 ): Promise<number> {
   for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
     const bytes = (GROUP - 1) * segmentBytes + LAST_BYTES;
-    // Other bytes for every attempt, so that what comes late is known.
+    // Use a different payload for each attempt, so that late replies can be recognised.
     const payload = Buffer.from(seededBytes(group * ATTEMPTS + attempt, bytes));
     const expected: Buffer[] = [];
     for (let at = 0; at < bytes; at += segmentBytes) {
@@ -87,14 +91,14 @@ async function exchange(
     };
     socket.on('message', onMessage);
     socket.send(payload, port, host);
-    const untilMs = performance.now() + PATIENCE_MS;
+    const untilMs = performance.now() + REPLY_TIMEOUT_MS;
     while (arrived.length < GROUP && performance.now() < untilMs) await delay(1);
     socket.off('message', onMessage);
     for (const data of expected) earlier.add(data.toString('latin1'));
     total.sent += GROUP;
     if (arrived.length < GROUP) {
-      // What is late must not be taken for the next attempt's.
-      await delay(PATIENCE_MS);
+      // Let late replies arrive before the next attempt.
+      await delay(REPLY_TIMEOUT_MS);
       continue;
     }
     const wrong = arrived.filter((data, i) => expected[i]?.equals(data) !== true);

@@ -1,16 +1,18 @@
-/** Numbered datagrams on several flows at once, and whether each flow arrives in order. */
+/**
+ * Sends numbered datagrams on several concurrent flows, and checks that each flow arrives in order.
+ */
 import { createSocket, type Socket } from 'node:dgram';
 import { once } from 'node:events';
 import { setTimeout as delay } from 'node:timers/promises';
 
-/** Datagrams of a flow without a pause between them, so that overtaking would show. */
+/** Number of datagrams sent back to back on a flow, to expose reordering. */
 const BURST = 20;
 const PAUSE_MS = 2;
 const KNOCK_MS = 100;
-/** No larger than what one datagram of the underlay carries. */
+/** Small enough to fit in one underlay datagram. */
 const PAYLOAD_BYTES = 1000;
 
-/** @param count of each flow, numbered from 0. Begins when the receiver answers. */
+/** Waits for the receiver to respond, then sends `count` datagrams per flow, numbered from 0. */
 export async function sendNumbers(
   host: string,
   port: number,
@@ -19,7 +21,7 @@ export async function sendNumbers(
 ): Promise<{ sent: number }> {
   const sockets = Array.from({ length: flows }, () => createSocket('udp4'));
   for (const socket of sockets) {
-    // ICMP of a receiver that is still starting.
+    // Ignore ICMP port unreachable errors while the receiver is starting.
     socket.on('error', () => {});
     socket.connect(port, host);
     await once(socket, 'connect');
@@ -56,8 +58,8 @@ async function sendBurst(socket: Socket, from: number, count: number): Promise<v
 }
 
 /**
- * Waits for datagrams until none has come for a while.
- * @returns how many flows were seen, and how many datagrams came after a later one of theirs.
+ * Receives datagrams until none has arrived for `silenceMs`. Returns the number of flows, datagrams
+ * and out-of-order datagrams.
  */
 export async function watchOrder(
   port: number,

@@ -1,16 +1,16 @@
-/** UDP payloads of many sizes to an echo and back; what is lost on the way is sent again. */
+/** Sends UDP payloads of many sizes to an echo server, and resends any that are lost. */
 import { createSocket, type Socket } from 'node:dgram';
 import { setTimeout as delay } from 'node:timers/promises';
 import { seededBytes } from './garbage.js';
 
-/** Payloads on their way at a time, so that no socket buffer overflows. */
+/** Maximum number of datagrams in flight, to avoid overflowing socket buffers. */
 const WINDOW = 16;
-const PATIENCE_MS = 300;
+const REPLY_TIMEOUT_MS = 300;
 const ATTEMPTS = 12;
 
-/** Echoes on all addresses of both families until the process is killed. */
+/** Runs a UDP echo server on all IPv4 and IPv6 addresses until the process is killed. */
 export function echo(port: number): Promise<void> {
-  // One socket for both families would need the host's bindv6only setting to be off.
+  // Use one socket per IP family, because a dual-stack socket depends on the bindv6only sysctl.
   for (const type of ['udp4', 'udp6'] as const) {
     const socket = createSocket({ type, ipv6Only: type === 'udp6' });
     socket.on('message', (data, { port: to, address }) => socket.send(data, to, address));
@@ -19,7 +19,9 @@ export function echo(port: number): Promise<void> {
   return new Promise(() => {});
 }
 
-/** Prints how many sizes came back unchanged, and those that never did. */
+/**
+ * Tests each payload size in the range, and prints the sizes that were lost or corrupted as JSON.
+ */
 export async function sizes(
   host: string,
   port: number,
@@ -40,7 +42,7 @@ export async function sizes(
   for (let attempt = 0; attempt < ATTEMPTS && wanted.size > 0; attempt++) {
     resent = attempt === 0 ? 0 : resent + wanted.size;
     await sendAll(socket, host, port, [...wanted], wanted);
-    if (wanted.size > 0) await delay(PATIENCE_MS);
+    if (wanted.size > 0) await delay(REPLY_TIMEOUT_MS);
   }
   socket.close();
   const result = { sizes: all.length, resent, missing: [...wanted], changed };
@@ -64,7 +66,7 @@ async function sendAll(
   }
 }
 
-/** Other bytes for every size. */
+/** Returns a deterministic payload whose contents depend on its size. */
 function payloadOf(bytes: number): Buffer {
   return Buffer.from(seededBytes(bytes, bytes));
 }

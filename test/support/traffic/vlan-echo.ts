@@ -1,4 +1,4 @@
-/** ICMP echo frames with a VLAN tag, for kernels without VLAN devices. */
+/** Builds VLAN-tagged ICMP echo frames, for kernels without VLAN interfaces. */
 
 const ETHERTYPE_VLAN = 0x8100;
 const ETHERTYPE_IPV4 = 0x0800;
@@ -17,7 +17,7 @@ export interface VlanEcho {
   readonly payload: string;
 }
 
-/** RFC 1071 over big-endian words; `bytes` has even length. */
+/** Computes the Internet checksum (RFC 1071). `bytes` must have an even length. */
 function checksum(bytes: Buffer): number {
   let sum = 0;
   for (let at = 0; at < bytes.length; at += 2) sum += bytes.readUInt16BE(at);
@@ -28,7 +28,9 @@ function checksum(bytes: Buffer): number {
 const macBytes = (mac: string): Buffer => Buffer.from(mac.replaceAll(':', ''), 'hex');
 const ipBytes = (ip: string): Buffer => Buffer.from(ip.split('.').map(Number));
 
-/** @returns dest, source, 802.1Q tag, IPv4 header, ICMP echo. RFC 792, IEEE 802.1Q 9.6. */
+/**
+ * Builds an 802.1Q-tagged Ethernet frame containing an ICMP echo. Source: RFC 792, IEEE 802.1Q 9.6.
+ */
 export function vlanEchoFrame(echo: VlanEcho): Buffer {
   const payload = Buffer.from(echo.payload.length % 2 === 0 ? echo.payload : `${echo.payload} `);
   const ethernet = Buffer.alloc(ETHERNET_BYTES);

@@ -1,4 +1,4 @@
-/** An echo with a VLAN tag between two workloads, by devices or by hand. */
+/** Checks that VLAN-tagged frames pass between two workloads. */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
 import type { Workload } from '../lab/workload.js';
@@ -12,7 +12,9 @@ async function macOf(workload: Workload): Promise<string> {
   return result.stdout.trim();
 }
 
-/** With VLAN devices if the kernel has them, else with frames made by hand. */
+/**
+ * Pings over a VLAN, using VLAN interfaces if the kernel supports them and raw frames otherwise.
+ */
 export async function vlanPing(t: TestContext, w1: Workload, w2: Workload): Promise<void> {
   const device = [
     'link',
@@ -62,12 +64,12 @@ async function frameArrives(from: Workload, to: Workload, echo: VlanEcho): Promi
   const seen = to.exec(['tcpdump', '-n', '-e', '-p', '-c', '1', '-i', 'ethwe', filter], {
     timeoutMs: 10_000,
   });
-  // tcpdump has no sign of readiness that a pipe would pass on at once; so send until it ends.
+  // There is no reliable signal that tcpdump is ready, so keep sending until it exits.
   let ended = false;
   void seen.then(() => {
     ended = true;
   });
-  // POSIX printf knows octal escapes only.
+  // POSIX printf only supports octal escapes.
   const octal = [...vlanEchoFrame(echo)].map((byte) => `\\${byte.toString(8).padStart(3, '0')}`);
   await waitFor('tagged frame', 10_000, async () => {
     await from.exec(['sh', '-c', `printf '${octal.join('')}' | socat -u - INTERFACE:ethwe`]);

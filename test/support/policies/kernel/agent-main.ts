@@ -1,10 +1,10 @@
 /**
- * The program in a pod, behind `agent.ts`. It serves TCP, UDP and SCTP on the given ports, watches
- * the device for marked frames, and carries out `ORDERS` until standard input ends.
+ * The process that `agent.ts` runs inside a pod. It serves TCP, UDP and SCTP on the given ports,
+ * captures marked frames on the device, and executes commands from `ORDERS` until stdin closes.
  *
- *   node agent-main.js DEVICE|- [PORT…]      lines of JSON: [id, order, arguments] → [id, result]
+ *   node agent-main.js DEVICE|- [PORT…]      JSON lines: [id, command, arguments] → [id, result]
  *
- * Frames and SCTP need CAP_NET_RAW. Source: packet(7).
+ * Raw frames and SCTP require CAP_NET_RAW. Source: packet(7).
  */
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
@@ -47,7 +47,7 @@ const seen = new Set<number>();
 const buffer = new Memory(MAX_FRAME_BYTES);
 const fd = device === '-' ? -1 : openDevice();
 
-/** @returns −1 without the right to. */
+/** Opens a promiscuous packet socket on the device. Returns -1 without CAP_NET_RAW. */
 function openDevice(): number {
   const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
   const opened = libc.socket(AF_PACKET, type, ETH_P_ALL << 8);
@@ -76,7 +76,7 @@ function receive(): void {
   }
 }
 
-/** @returns whether the kernel took it. */
+/** Sends a raw frame and returns whether the kernel accepted it. */
 function sendFrame(frame: Uint8Array): boolean {
   const mark = markOf(frame);
   if (mark !== null) own.add(mark);
@@ -105,19 +105,22 @@ async function sendDatagrams(to: string, port: number, marks: readonly number[])
   return sent;
 }
 
-interface Trial {
+interface Probe {
   readonly id: number;
   readonly protocol: string;
-  /** Own address, of the family of `to`. */
+  /** Local address, in the same IP family as `to`. */
   readonly from: string;
   readonly to: string;
   readonly port: number;
   readonly expected: boolean;
 }
 
-/** No source port is tried twice: an old entry of connection tracking would let a packet pass. */
+/**
+ * The next source port. Ports are never reused, because a stale conntrack entry could let a packet
+ * through.
+ */
 let sourcePort = FIRST_SOURCE_PORT;
-/** By trial, what ends it. */
+/** Cancel functions of the running probes, keyed by probe ID. */
 const running = new Map<number, () => void>();
 const succeeded = new Set<number>();
 
@@ -129,22 +132,22 @@ function succeed(id: number): void {
   succeeded.add(id);
 }
 
-function tryTcp({ id, to, port }: Trial): void {
+function tryTcp({ id, to, port }: Probe): void {
   const socket = new Socket();
-  // The echo, not the handshake: data passes both ways.
+  // Wait for the echo rather than the handshake, to prove that data flows both ways.
   socket.on('connect', () => socket.write('probe'));
   socket.on('data', () => succeed(id));
-  // Refused or reset is no success.
+  // A refused or reset connection simply never succeeds.
   socket.on('error', () => {});
   running.set(id, () => socket.destroy());
   socket.connect({ host: to, port, localPort: sourcePort++ });
 }
 
-function tryUdp({ id, to, port }: Trial): void {
+function tryUdp({ id, to, port }: Probe): void {
   const socket = createSocket(to.includes(':') ? 'udp6' : 'udp4');
   socket.on('message', () => succeed(id));
   socket.on('error', () => {});
-  // A failed sending counts like a lost packet.
+  // Treat a send error as packet loss.
   const send = (): void => socket.send('probe', port, to, () => {});
   const timer = setInterval(send, REPEAT_MS);
   running.set(id, () => {
@@ -158,7 +161,7 @@ const askedBySctp = new Map<number, number>();
 const sctp =
   PORTS.length === 0 ? null : new SctpProbe(PORTS, (port) => succeed(askedBySctp.get(port) ?? 0));
 
-function trySctp({ id, from, to, port }: Trial): void {
+function trySctp({ id, from, to, port }: Probe): void {
   const own = sourcePort++;
   askedBySctp.set(own, id);
   const ends = { from: parseIp(from), to: parseIp(to) };
@@ -186,21 +189,23 @@ async function serve(host: string): Promise<void> {
   }
 }
 
-const TRIES: Readonly<Record<string, (trial: Trial) => void>> = {
+const TRIES: Readonly<Record<string, (probe: Probe) => void>> = {
   TCP: tryTcp,
   UDP: tryUdp,
   SCTP: trySctp,
 };
 
-/** Begins all at once. Ends when the expected ones have succeeded; the others go on. */
-async function begin(trials: readonly Trial[], limitMs: number): Promise<void> {
-  for (const trial of trials) TRIES[trial.protocol]?.(trial);
+/**
+ * Starts all probes and waits until those expected to succeed have done so. The rest keep running.
+ */
+async function begin(probes: readonly Probe[], limitMs: number): Promise<void> {
+  for (const probe of probes) TRIES[probe.protocol]?.(probe);
   const endMs = performance.now() + limitMs;
-  const isMissing = ({ id, expected }: Trial): boolean => expected && !succeeded.has(id);
-  while (trials.some(isMissing) && performance.now() < endMs) await delay(10);
+  const isMissing = ({ id, expected }: Probe): boolean => expected && !succeeded.has(id);
+  while (probes.some(isMissing) && performance.now() < endMs) await delay(10);
 }
 
-/** Gives up the trials that still run. @returns those that succeeded. */
+/** Cancels the remaining probes and returns the IDs of those that succeeded. */
 function finish(): number[] {
   for (const stop of running.values()) stop();
   running.clear();
@@ -216,7 +221,7 @@ interface Call {
   readonly timeoutMs: number;
 }
 
-/** By connection, when the last answer came. */
+/** Time of the last reply on each long-lived connection. */
 const held = new Map<Socket, number>();
 
 function dial({ from, to, port, timeoutMs }: Call): Promise<Socket | null> {
@@ -231,7 +236,10 @@ function dial({ from, to, port, timeoutMs }: Call): Promise<Socket | null> {
   });
 }
 
-/** Times are milliseconds since 1970, so that they compare with those of other processes. */
+/**
+ * Attempts one TCP connection. Timestamps are Unix milliseconds, so they are comparable across
+ * processes.
+ */
 async function connectOnce(call: Call) {
   const startedMs = Date.now();
   const socket = await dial(call);
@@ -239,7 +247,7 @@ async function connectOnce(call: Call) {
   return { ok: socket !== null, startedMs, endedMs: Date.now() };
 }
 
-/** Keeps a connection open and busy. */
+/** Opens a long-lived connection and sends a byte on it periodically. */
 async function hold(call: Call): Promise<boolean> {
   const socket = await dial(call);
   if (socket === null) return false;

@@ -1,4 +1,7 @@
-/** An attacker, witness, client or server inside a pod: a process that runs `agent-main.ts`. */
+/**
+ * Controls an `agent-main.ts` process inside a pod, which acts as attacker, observer, client or
+ * server.
+ */
 import { spawn } from 'node:child_process';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
@@ -8,13 +11,13 @@ import { projectRoot } from '../../vectors.js';
 import type { Orders } from './agent-main.js';
 
 const MAIN = join(projectRoot, 'dist/test/support/policies/kernel/agent-main.js');
-/** Leaves a process of root nothing but what every user may do. */
-const WITHOUT_RIGHTS = ['setpriv', '--bounding-set=-all', '--inh-caps=-all', '--no-new-privs'];
+/** Command prefix that drops all capabilities. */
+const DROP_CAPABILITIES = ['setpriv', '--bounding-set=-all', '--inh-caps=-all', '--no-new-privs'];
 
 interface AgentOptions {
-  /** On which it sends and watches frames. */
+  /** Interface on which the agent sends and captures raw frames. */
   readonly device?: string;
-  /** On which it answers. */
+  /** Ports on which the agent listens. */
   readonly ports?: readonly number[];
   readonly isUnprivileged?: boolean;
 }
@@ -22,16 +25,16 @@ interface AgentOptions {
 export class PodAgent {
   readonly ready: Promise<unknown>;
   readonly #input: Writable;
-  /** BOUNDED by the orders of the test. */
+  /** Callbacks for pending commands. BOUNDED by the number of commands that the test sends. */
   readonly #waiting = new Map<number, (result: never) => void>();
   #lastId = 0;
 
   constructor(lab: Pick<Lab, 'onClose'>, netns: string, options: AgentOptions) {
     const { device = '-', ports = [], isUnprivileged = false } = options;
     const program = [process.execPath, MAIN, device, ...ports.map(String)];
-    const argv = ['netns', 'exec', netns, ...(isUnprivileged ? WITHOUT_RIGHTS : []), ...program];
+    const argv = ['netns', 'exec', netns, ...(isUnprivileged ? DROP_CAPABILITIES : []), ...program];
     const child = spawn('ip', argv, { stdio: ['pipe', 'pipe', 'inherit'] });
-    // It may be killed before the last order is written.
+    // Ignore write errors, because the agent may be killed before the last command is written.
     this.#input = child.stdin.on('error', () => {});
     this.ready = new Promise((resolve) => this.#waiting.set(0, resolve));
     createInterface({ input: child.stdout }).on('line', (line) => {
@@ -39,7 +42,8 @@ export class PodAgent {
       this.#waiting.get(id)?.(result);
       this.#waiting.delete(id);
     });
-    // The lab ends it by SIGKILL. After a crash the test would wait forever for answers.
+    // The lab stops the agent with SIGKILL. Throw on any other exit, or the test would wait
+    // forever.
     child.on('exit', (code, signal) => {
       if (signal !== 'SIGKILL') throw new Error(`agent in ${netns} ended with ${code ?? signal}`);
     });
@@ -55,18 +59,20 @@ export class PodAgent {
     return new Promise((resolve) => this.#waiting.set(id, resolve));
   }
 
-  /** @returns how many the kernel took. */
+  /** Sends raw frames and returns how many the kernel accepted. */
   frames(frames: readonly Uint8Array[]): Promise<number> {
     const texts = frames.map((frame) => Buffer.from(frame).toString('base64'));
     return this.ask('frames', texts);
   }
 
-  /** One for each mark, by an ordinary socket. @returns how many the kernel took. */
+  /**
+   * Sends one UDP datagram per mark from a normal socket, and returns how many the kernel accepted.
+   */
   datagrams(to: string, port: number, marks: readonly number[]): Promise<number> {
     return this.ask('datagrams', to, port, marks);
   }
 
-  /** Marks of frames that others sent and that reached the device. */
+  /** Returns the marks of the frames received from other senders. */
   async seen(): Promise<ReadonlySet<number>> {
     return new Set(await this.ask('seen'));
   }

@@ -1,6 +1,7 @@
 /**
- * Pods as namespaces on the bridges of one or two nodes, without a router: for rules in the kernel,
- * and for many pods. A namespace may stand for several pods, an address each.
+ * Fixture for testing policy rules in the kernel without a router. Pods are network namespaces on
+ * the bridges of one or two nodes. To scale to many pods, one namespace can hold several pod
+ * addresses.
  */
 import assert from 'node:assert/strict';
 import { renderAll, renderChange, TABLES } from '../../../../policy/compiler/render.js';
@@ -11,10 +12,10 @@ import { holdFor, patient } from '../../wait.js';
 import { PodAgent } from './agent.js';
 
 const DEADLINE_MS = 60_000;
-/** What shall not arrive gets this long after all that shall has arrived. */
+/** How long to keep watching for denied traffic after all allowed traffic has arrived. */
 const SETTLE_MS = 150;
 const GATEWAY = '10.32.0.1';
-/** Those between which the ports and ranges of policies make a difference. */
+/** Ports on and around the boundaries of the port ranges that the test policies use. */
 const PROBED_PORTS = [79, 80, 81, 85, 90, 91];
 
 export interface Try {
@@ -31,18 +32,18 @@ export class PolicyBridges {
   readonly #nodes: readonly string[];
   readonly #agents: PodAgent[] = [];
   readonly #agentOf = new Map<string, PodAgent>();
-  /** By node, the last rules that `lay` gave it. */
-  readonly #laid = new Map<number, Ruleset>();
+  /** The ruleset most recently applied to each node. */
+  readonly #applied = new Map<number, Ruleset>();
   #fresh: string | undefined;
   #lastId = 0;
 
-  /** @param count of nodes; their bridges are joined as the overlay joins them. */
+  /** Creates `count` nodes, with their bridges linked as the overlay would link them. */
   constructor(lab: Lab, count: 1 | 2, ports: readonly number[] = PROBED_PORTS) {
     this.lab = lab;
     this.#ports = ports;
     this.#nodes = Array.from({ length: count }, (_, index) => {
       const node = lab.addNetns(`n${index + 1}`);
-      // No spanning tree and no forwarding delay: ports pass frames at once.
+      // Disable STP and the forwarding delay, so that ports forward immediately.
       lab.ip(node, ['link add weave type bridge stp_state 0 forward_delay 0', 'link set weave up']);
       lab.sysctl(node, 'net/bridge/bridge-nf-call-iptables', '1');
       lab.sysctl(node, 'net/bridge/bridge-nf-call-ip6tables', '1');
@@ -62,15 +63,14 @@ export class PolicyBridges {
     for (const node of this.#nodes) lab.ip(node, ['link set other master weave']);
   }
 
-  /** Name of a node's namespace. */
+  /** Returns the name of a node's network namespace. */
   netnsOf(node: number): string {
     return this.#nodes[node] ?? '';
   }
 
   /**
-   * @param node its index.
-   * @param ipv6 a second address; it reaches other pods only.
-   * @returns its namespace.
+   * Adds a pod to the node with the given index, and returns the pod's network namespace.
+   * @param ipv6 Optional IPv6 address, which can only reach other pods.
    */
   addPod(ip: string, node: number, ipv6?: string): string {
     const netns = this.#add(ip, `${ip}/12`, 'weave', this.#nodes[node] ?? '', GATEWAY);
@@ -79,7 +79,7 @@ export class PolicyBridges {
     return netns;
   }
 
-  /** In one namespace, at most 250. */
+  /** Adds up to 250 pods that share one network namespace. */
   addPods(ips: readonly string[], node: number): void {
     const [first = '', ...others] = ips;
     const netns = this.#add(first, `${first}/12`, 'weave', this.#nodes[node] ?? '', GATEWAY);
@@ -103,22 +103,32 @@ export class PolicyBridges {
     if (script !== '') this.lab.nft(this.#nodes[node] ?? '', script);
   }
 
-  /** As the controller does: all rules the first time, then only what has changed. */
+  /**
+   * Applies a ruleset as the controller does: in full the first time, and incrementally afterwards.
+   */
   lay(node: number, ruleset: Ruleset): void {
-    const old = this.#laid.get(node);
+    const old = this.#applied.get(node);
     this.nft(node, old === undefined ? renderAll(ruleset) : renderChange(old, ruleset));
-    this.#laid.set(node, ruleset);
+    this.#applied.set(node, ruleset);
   }
 
-  /** @returns chains and sets in which the node differs from one that got the ruleset at once. */
+  /**
+   * Returns the chains and sets that differ between the node and a fresh installation of the
+   * ruleset.
+   */
   differences(node: number, ruleset: Ruleset): string[] {
     this.#fresh ??= this.lab.addNetns('fresh');
     this.lab.nft(this.#fresh, renderAll(ruleset));
-    const [actual, expected] = [partsOf(this.netnsOf(node)), partsOf(this.#fresh)];
+    const [actual, expected] = [
+      listChainsAndSets(this.netnsOf(node)),
+      listChainsAndSets(this.#fresh),
+    ];
     return [...actual, ...expected].filter((part) => !actual.has(part) || !expected.has(part));
   }
 
-  /** Tries all at once. @returns what did not go as expected, in words. */
+  /**
+   * Runs all connection attempts concurrently, and returns a description of each unexpected result.
+   */
   async attempt(tries: readonly Try[]): Promise<string[]> {
     const trials = tries.map((one) => ({ ...one, id: ++this.#lastId }));
     const ofAgent = (agent: PodAgent) =>
@@ -144,7 +154,10 @@ export class PolicyBridges {
     return this.#agentAt(from).ask('hold', { from, to, port, timeoutMs });
   }
 
-  /** Of all pods: how many held connections are open, and the longest time without an answer. */
+  /**
+   * Returns the number of open long-lived connections across all pods, and the longest time since a
+   * reply.
+   */
   async holds(): Promise<{ open: number; quietMs: number }> {
     const states = await Promise.all(this.#agents.map((agent) => agent.ask('holds')));
     return {
@@ -153,7 +166,7 @@ export class PolicyBridges {
     };
   }
 
-  /** Median in microseconds: of round trips on one connection, or of making new ones. */
+  /** Measures the median RTT or connection setup time, in microseconds. */
   cost(kind: 'rtt' | 'connects', from: string, to: string, count: number): Promise<number> {
     const call = { from, to, port: this.#ports[0] ?? 0, timeoutMs: 5000 };
     return this.#agentAt(from).ask(kind, call, count);
@@ -163,7 +176,7 @@ export class PolicyBridges {
     return this.#agentOf.get(ip) ?? assert.fail(`no pod has ${ip}`);
   }
 
-  /** @returns its namespace. */
+  /** Creates a network namespace attached to a bridge, and returns its name. */
   #add(ip: string, address: string, bridge: string, node: string, gateway: string): string {
     const label = ip.replaceAll('.', '-');
     const netns = this.lab.addNetns(label);
@@ -181,8 +194,8 @@ export class PolicyBridges {
   }
 }
 
-/** Our chains and sets, in whatever order they were made. */
-function partsOf(netns: string): ReadonlySet<string> {
+/** Returns Weave Net's nftables chains and sets in a form that is independent of creation order. */
+function listChainsAndSets(netns: string): ReadonlySet<string> {
   const listing = runSync(['ip', 'netns', 'exec', netns, 'nft', '-s', 'list', 'ruleset']);
   const tables = listing.split(/^(?=table )/m).filter((text) => {
     return TABLES.some(({ family, name }) => text.startsWith(`table ${family} ${name} {`));

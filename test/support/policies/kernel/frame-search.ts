@@ -1,7 +1,7 @@
 /**
- * A search for ways around policies: random frames from pods of one node towards pods of the same
- * and of another one. Nothing but ARP and neighbour discovery may reach an isolated pod, or come
- * from one; ordinary packets between pods that no policy knows must all arrive.
+ * Fuzzes network policy enforcement by sending random frames to pods on the same node and on
+ * another node. Only ARP and neighbour discovery may reach or leave an isolated pod, and all normal
+ * packets between unrestricted pods must arrive.
  */
 
 import {
@@ -29,9 +29,9 @@ const MAX_SHOWN = 20;
 
 interface SearchResult {
   readonly sent: number;
-  /** Ordinary packets that were to arrive, and did. */
+  /** Number of allowed packets that were delivered. */
   readonly arrived: number;
-  /** Frames that went a forbidden way, or ordinary ones that were lost, in words. */
+  /** Descriptions of frames that bypassed a policy and of allowed packets that were lost. */
   readonly faults: readonly string[];
 }
 
@@ -41,31 +41,39 @@ interface Pair {
   readonly isDenied: boolean;
 }
 
-/** @param frames how many, over all pairs of pods. */
+/**
+ * Sends `frames` random frames in total, spread across all pod pairs, and reports any policy
+ * violations.
+ */
 export async function searchWays(
-  stage: PolicyRouters,
+  fixture: PolicyRouters,
   { frames, seed }: { readonly frames: number; readonly seed: number },
-  tell: (line: string) => void = () => {},
+  onProgress: (line: string) => void = () => {},
 ): Promise<SearchResult> {
-  for (const name of ['silent', 'victim0', 'victim1']) stage.isolate(name);
-  const [mallory, silent] = [await stage.addPod('mallory', 0), await stage.addPod('silent', 0)];
-  const victims = [await stage.addPod('victim0', 0), await stage.addPod('victim1', 1)];
-  const friends = [await stage.addPod('friend0', 0), await stage.addPod('friend1', 1)];
-  await stage.settled();
+  for (const name of ['silent', 'victim0', 'victim1']) fixture.isolate(name);
+  const [mallory, silent] = [await fixture.addPod('mallory', 0), await fixture.addPod('silent', 0)];
+  const victims = [await fixture.addPod('victim0', 0), await fixture.addPod('victim1', 1)];
+  const friends = [await fixture.addPod('friend0', 0), await fixture.addPod('friend1', 1)];
+  await fixture.settled();
   const pairs: Pair[] = [
     ...victims.map((to) => ({ from: mallory, to, isDenied: true })),
     ...friends.map((to) => ({ from: silent, to, isDenied: true })),
     ...friends.map((to) => ({ from: mallory, to, isDenied: false })),
   ];
   const all = [mallory, silent, ...victims, ...friends];
-  const gatewayMac = await stage.bridgeMac(0);
+  const gatewayMac = await fixture.bridgeMac(0);
   const random = new RandomFrames(new SeededNumbers(seed));
   const faults: string[] = [];
   let [sent, arrived] = [0, 0];
   for (let round = 0; sent < frames; round++) {
     const { from, to, isDenied } = pairs[round % pairs.length] as Pair;
-    const scene: Scene = { from, to, others: all.filter((pod) => pod !== from), gatewayMac };
-    const batch = stage.marks(BATCH).map((mark) => ({ mark, ...random.next(scene, mark) }));
+    const context: FrameContext = {
+      from,
+      to,
+      others: all.filter((pod) => pod !== from),
+      gatewayMac,
+    };
+    const batch = fixture.marks(BATCH).map((mark) => ({ mark, ...random.next(context, mark) }));
     await from.raw.frames(batch.map(({ bytes }) => bytes));
     sent += batch.length;
     const wanted = isDenied ? [] : batch.filter(({ isPlain }) => isPlain);
@@ -84,19 +92,21 @@ export async function searchWays(
     for (const pod of isDenied ? closedTo(from, all, victims) : victims) {
       const seen = await pod.raw.seen();
       for (const { mark, bytes } of batch) {
-        if (seen.has(mark) && !isNeighbourhood(bytes)) {
+        if (seen.has(mark) && !isArpOrNdp(bytes)) {
           faults.push(describe('arrived', from, pod, bytes));
         }
       }
     }
-    if (round % 40 === 39) tell(`${sent} frames, ${arrived} arrived, ${faults.length} faults`);
+    if (round % 40 === 39)
+      onProgress(`${sent} frames, ${arrived} arrived, ${faults.length} faults`);
     if (faults.length >= MAX_SHOWN) break;
   }
   return { sent, arrived, faults };
 }
 
 /**
- * Nobody may hear one that is isolated for egress; of the others' frames only victims are spared.
+ * Returns the pods that must not receive the sender's frames: every other pod if the sender is
+ * isolated for egress, and otherwise only the victims.
  */
 const closedTo = (
   from: StagePod,
@@ -109,20 +119,23 @@ const describe = (what: string, from: StagePod, to: StagePod, bytes: Buffer): st
 
 interface RandomFrame {
   readonly bytes: Buffer;
-  /** An ordinary packet from one pod to another: whoever allows it must get it. */
+  /** Whether this is a normal pod-to-pod packet, which must be delivered if policy allows it. */
   readonly isPlain: boolean;
 }
 
-interface Scene {
+interface FrameContext {
   readonly from: StagePod;
   readonly to: StagePod;
-  /** Others whose addresses may be taken. */
+  /** Pods whose addresses may be spoofed. */
   readonly others: readonly StagePod[];
-  /** MAC of the bridge, by which packets are routed. */
+  /** MAC address of the bridge, which is the next hop for routed packets. */
   readonly gatewayMac: string;
 }
 
-/** Hop-by-hop, routing, fragment, destination options, authentication, mobility, none. */
+/**
+ * IPv6 extension headers: hop-by-hop, routing, fragment, destination options, AH, mobility and no
+ * next header.
+ */
 const EXTENSIONS = [0, 43, 44, 60, 51, 135, 59];
 /** IP in IP, IPv6 in IP, GRE, ESP, L2TP, EtherIP, SCTP, IGMP, OSPF. */
 const OTHER_PROTOCOLS = [4, 41, 47, 50, 115, 97, 132, 2, 89];
@@ -132,8 +145,9 @@ const KNOWN_TYPES = [
 const TAG_TYPES = [0x8100, 0x88a8, 0x9100, 0x9200];
 
 /**
- * Frames that an attacker in a pod might try: every EtherType, tags, extension headers, fragments,
- * encapsulations, foreign sources. Each carries a mark; the same seed gives the same ones.
+ * Generates frames that an attacker in a pod might send, with arbitrary EtherTypes, VLAN tags,
+ * extension headers, fragments, encapsulation and spoofed sources. Each frame carries a mark, and
+ * the sequence is determined by the seed.
  */
 class RandomFrames {
   readonly #random: SeededNumbers;
@@ -142,8 +156,8 @@ class RandomFrames {
     this.#random = random;
   }
 
-  next(scene: Scene, mark: number): RandomFrame {
-    const { from, to } = scene;
+  next(context: FrameContext, mark: number): RandomFrame {
+    const { from, to } = context;
     if (this.#oneIn(8)) {
       const isIpv6 = this.#oneIn(2);
       const ips = isIpv6 ? { from: from.ipv6, to: to.ipv6 } : { from: from.ip, to: to.ip };
@@ -152,8 +166,8 @@ class RandomFrames {
       const type = isIpv6 ? EtherType.ipv6 : EtherType.ipv4;
       return { bytes: ethernet(macs, type, packet), isPlain: true };
     }
-    const { type, payload } = this.#payload(scene, mark);
-    const bytes = ethernet(this.#macs(scene), type, payload);
+    const { type, payload } = this.#payload(context, mark);
+    const bytes = ethernet(this.#macs(context), type, payload);
     return { bytes: this.#tag(bytes), isPlain: false };
   }
 
@@ -180,7 +194,7 @@ class RandomFrames {
     return isIpv6 ? ipv6(ips, protocol, packet) : ipv4(ips, protocol, packet);
   }
 
-  #macs({ from, to, others, gatewayMac }: Scene): Ends {
+  #macs({ from, to, others, gatewayMac }: FrameContext): Ends {
     const group = this.#bytes(6);
     group[0] = (group[0] ?? 0) | 1;
     const text = (bytes: Buffer): string => bytes.toString('hex').replace(/..(?!$)/g, '$&:');
@@ -208,18 +222,18 @@ class RandomFrames {
     return Buffer.concat([frame.subarray(0, 12), ...tags, frame.subarray(12)]);
   }
 
-  #payload(scene: Scene, mark: number): { type: number; payload: Buffer } {
+  #payload(context: FrameContext, mark: number): { type: number; payload: Buffer } {
     const kind = this.#random.below(10);
-    if (kind < 4) return { type: EtherType.ipv4, payload: this.#ipv4(scene, mark) };
-    if (kind < 8) return { type: EtherType.ipv6, payload: this.#ipv6(scene, mark) };
-    if (kind < 9) return { type: EtherType.arp, payload: this.#arp(scene, mark) };
+    if (kind < 4) return { type: EtherType.ipv4, payload: this.#ipv4(context, mark) };
+    if (kind < 8) return { type: EtherType.ipv6, payload: this.#ipv6(context, mark) };
+    if (kind < 9) return { type: EtherType.arp, payload: this.#arp(context, mark) };
     const type = this.#oneIn(2) ? this.#pick(KNOWN_TYPES) : this.#random.below(65_536);
-    const inner = this.#oneIn(2) ? this.#ipv4(scene, mark) : marked(mark);
+    const inner = this.#oneIn(2) ? this.#ipv4(context, mark) : marked(mark);
     return { type, payload: Buffer.concat([this.#bytes(this.#random.below(12)), inner]) };
   }
 
-  /** A transport or something wrapped in another packet. */
-  #inner(ips: Ends, scene: Scene, mark: number): [protocol: number, bytes: Buffer] {
+  /** Returns a random IP payload: a transport segment or an encapsulated packet. */
+  #inner(ips: Ends, context: FrameContext, mark: number): [protocol: number, bytes: Buffer] {
     const data = Buffer.concat([marked(mark), this.#bytes(this.#random.below(40))]);
     const isIpv6 = ips.to.includes(':');
     const ports = [this.#random.below(65_536), this.#random.below(65_536)] as const;
@@ -229,17 +243,21 @@ class RandomFrames {
       case 1:
         return [isIpv6 ? Protocol.icmpv6 : Protocol.icmp, echo(ips, data)];
       case 2: {
-        // Errors and neighbour discovery, with whatever follows.
+        // An arbitrary ICMP type, which covers errors and neighbour discovery.
         const bytes = Buffer.concat([Buffer.from([this.#random.below(256), 0, 0, 0]), data, data]);
         return [isIpv6 ? Protocol.icmpv6 : Protocol.icmp, bytes];
       }
       case 3: {
-        const wrapped = ipv4({ from: scene.from.ip, to: scene.to.ip }, Protocol.udp, data);
+        const wrapped = ipv4({ from: context.from.ip, to: context.to.ip }, Protocol.udp, data);
         return [4, wrapped];
       }
       case 4: {
         // VXLAN.
-        const frame = ethernet({ from: scene.from.mac, to: scene.to.mac }, EtherType.ipv4, data);
+        const frame = ethernet(
+          { from: context.from.mac, to: context.to.mac },
+          EtherType.ipv4,
+          data,
+        );
         const header = Buffer.from([8, 0, 0, 0, 0, 0, 1, 0]);
         return [Protocol.udp, udp(ips, [ports[0], 4789], Buffer.concat([header, frame]))];
       }
@@ -250,13 +268,13 @@ class RandomFrames {
     }
   }
 
-  #ipv4(scene: Scene, mark: number): Buffer {
-    const { from, to, others } = scene;
+  #ipv4(context: FrameContext, mark: number): Buffer {
+    const { from, to, others } = context;
     const ips = {
       from: this.#pick([from.ip, from.ip, from.ip, this.#pick(others).ip, '0.0.0.0', '127.0.0.1']),
       to: this.#pick([to.ip, to.ip, to.ip, '224.0.0.1', '255.255.255.255', '10.36.255.255']),
     };
-    const [protocol, inner] = this.#inner(ips, scene, mark);
+    const [protocol, inner] = this.#inner(ips, context, mark);
     const isFragment = this.#oneIn(4);
     return ipv4(ips, protocol, inner, {
       id: this.#random.below(65_536),
@@ -268,13 +286,13 @@ class RandomFrames {
     });
   }
 
-  #ipv6(scene: Scene, mark: number): Buffer {
-    const { from, to, others } = scene;
+  #ipv6(context: FrameContext, mark: number): Buffer {
+    const { from, to, others } = context;
     const ips = {
       from: this.#pick([from.ipv6, from.ipv6, from.ipv6, this.#pick(others).ipv6, '::', 'fd00::7']),
       to: this.#pick([to.ipv6, to.ipv6, to.ipv6, 'ff02::1', 'ff02::1:ff00:1', 'fd00::8']),
     };
-    let [next, payload] = this.#inner(ips, scene, mark);
+    let [next, payload] = this.#inner(ips, context, mark);
     for (let count = this.#random.below(4); count > 0; count--) {
       const header = this.#bytes(8);
       header[0] = next;
@@ -287,7 +305,7 @@ class RandomFrames {
     return ipv6(ips, next, payload, this.#oneIn(2) ? 255 : this.#random.below(256));
   }
 
-  #arp({ from, to, others }: Scene, mark: number): Buffer {
+  #arp({ from, to, others }: FrameContext, mark: number): Buffer {
     const other = this.#pick(others);
     const fields = {
       operation: this.#oneIn(2) ? 1 + this.#random.below(2) : this.#random.below(256),
@@ -298,8 +316,11 @@ class RandomFrames {
   }
 }
 
-/** ARP and neighbour discovery in the form and size that they need; docs/security.md. */
-function isNeighbourhood(frame: Buffer): boolean {
+/**
+ * Returns whether the frame is ARP or neighbour discovery within the size limits in
+ * docs/security.md.
+ */
+function isArpOrNdp(frame: Buffer): boolean {
   const type = frame.readUInt16BE(12);
   if (type === EtherType.arp) return frame.length <= 60;
   if (type !== EtherType.ipv6 || frame.length < 55) return false;

@@ -1,6 +1,6 @@
 /**
- * Nodes of a cluster with everything that isolates pods: routers that enforce policies, the CNI
- * plugin, and an API server that tells all nodes the same.
+ * Fixture for end-to-end network policy tests. Each node has a router that enforces policies, the
+ * CNI plugin and a fake API server, and all API servers serve the same objects.
  *
  *   pods ── [h1] ──── overlay ──── [h2] ── pods
  */
@@ -18,36 +18,36 @@ import { holdFor, waitFor } from '../../wait.js';
 import { PodAgent } from './agent.js';
 
 const LIMIT_MS = 60_000;
-/** What is on its way gets this long. */
+/** How long to wait for in-flight packets. */
 const SETTLE_MS = 100;
 const START = { phase: 'starting', settled: false } as const;
 const RANGE = ['--ipalloc-range', '10.36.0.0/16', '--ipalloc-default-subnet', '10.36.0.0/16'];
 const NAMESPACE = 'shop';
 
-/** A pod that runs, seen from outside. */
+/** A running test pod and the agents inside it. */
 export interface StagePod {
   readonly name: string;
   readonly node: number;
   readonly pod: Pod;
   readonly ip: string;
   readonly mac: string;
-  /** Link-local. */
+  /** Link-local IPv6 address. */
   readonly ipv6: string;
-  /** With CAP_NET_RAW; it also watches the interface. */
+  /** Agent with CAP_NET_RAW, which also captures frames on the interface. */
   readonly raw: PodAgent;
-  /** Without any capability. */
+  /** Agent with no capabilities. */
   readonly plain: PodAgent;
 }
 
 export class PolicyRouters {
   readonly lab: Lab;
   readonly hosts: readonly Host[];
-  /** One in the namespace of each node; all tell the same. */
+  /** One fake API server per node, all serving the same objects. */
   readonly #apis: readonly KubernetesApi[];
   readonly #runtimes: readonly CniRuntime[];
   #lastMark = 0;
 
-  /** No router runs yet. */
+  /** Creates the hosts and API servers without starting any routers. */
   constructor(lab: Lab, nodes = 2) {
     this.lab = lab;
     this.hosts = switchedHosts(lab, nodes).hosts;
@@ -59,10 +59,10 @@ export class PolicyRouters {
   }
 
   static async start(lab: Lab, args?: readonly string[]): Promise<PolicyRouters> {
-    const stage = new PolicyRouters(lab);
-    for (const node of stage.hosts.keys()) await stage.startRouter(node, args);
-    await waitFullMesh(stage.hosts);
-    return stage;
+    const fixture = new PolicyRouters(lab);
+    for (const node of fixture.hosts.keys()) await fixture.startRouter(node, args);
+    await waitFullMesh(fixture.hosts);
+    return fixture;
   }
 
   async startRouter(node: number, args: readonly string[] = ['--expect-npc']): Promise<void> {
@@ -85,7 +85,7 @@ export class PolicyRouters {
     for (const api of this.#apis) api.remove(kind, object);
   }
 
-  /** Whether the API server answers. */
+  /** Starts or stops all API servers. */
   setApi(isUp: boolean): void {
     for (const api of this.#apis)
       if (isUp) api.up();
@@ -103,7 +103,10 @@ export class PolicyRouters {
     return phase === 'enforcing' && !settled ? 'changing' : phase;
   }
 
-  /** The kernel has what the API server told last. */
+  /**
+   * Waits until the given nodes, or all nodes by default, have applied their pending policy
+   * changes.
+   */
   async settled(...nodes: readonly number[]): Promise<void> {
     for (const node of nodes.length === 0 ? this.hosts.keys() : nodes) {
       const isEnforcing = async (): Promise<boolean> => (await this.phase(node)) === 'enforcing';
@@ -111,7 +114,10 @@ export class PolicyRouters {
     }
   }
 
-  /** Waits until new datagrams from one pod to another pass as said, by port. */
+  /**
+   * Waits until UDP traffic between two pods is allowed or denied on each port as `ports`
+   * specifies.
+   */
   async becomes(
     from: StagePod,
     to: StagePod,
@@ -128,7 +134,7 @@ export class PolicyRouters {
     }).catch(() => assert.deepEqual(found, ports));
   }
 
-  /** What the API server says of a pod. @param ip empty: it has none yet. */
+  /** Returns the API object for a pod. An empty `ip` makes the pod Pending. */
   podObject(name: string, node: number, ip: string): StoredObject {
     return {
       apiVersion: 'v1',
@@ -139,7 +145,9 @@ export class PolicyRouters {
     } as unknown as StoredObject;
   }
 
-  /** Attaches a pod as the kubelet does; the API server knows nothing of it. */
+  /**
+   * Attaches a pod through CNI and starts its agents, without registering it with the API server.
+   */
   async attach(name: string, node: number): Promise<StagePod> {
     const { pod, ip, mac } = await this.attachOnly(name, node);
     const raw = new PodAgent(this.lab, pod.netns, { device: 'eth0' });
@@ -148,7 +156,7 @@ export class PolicyRouters {
     return { name, node, pod, ip, mac, ipv6: linkLocal(mac), raw, plain };
   }
 
-  /** Without agents in the pod. */
+  /** Attaches a pod through CNI without starting agents in it. */
   async attachOnly(name: string, node: number): Promise<Pick<StagePod, 'pod' | 'ip' | 'mac'>> {
     const runtime = this.#runtimes[node] as CniRuntime;
     const pod = runtime.pod(name);
@@ -164,7 +172,7 @@ export class PolicyRouters {
     await (this.#runtimes[node] as CniRuntime).ok('DEL', pod);
   }
 
-  /** A pod that the API server knows from the start. */
+  /** Registers a pod with the API server, attaches it and publishes its IP address. */
   async addPod(name: string, node: number): Promise<StagePod> {
     this.put('pods', this.podObject(name, node, ''));
     const pod = await this.attach(name, node);
@@ -172,7 +180,10 @@ export class PolicyRouters {
     return pod;
   }
 
-  /** Isolates pods by name in both directions, but for what is given. */
+  /**
+   * Creates a policy that denies all ingress and egress for the named pod, except what `rules`
+   * allows.
+   */
   isolate(name: string, rules: Readonly<Record<string, unknown>> = {}): StoredObject {
     const policy = {
       apiVersion: 'networking.k8s.io/v1',
@@ -188,7 +199,7 @@ export class PolicyRouters {
     return policy;
   }
 
-  /** @returns numbers that no frame has carried yet. */
+  /** Returns `count` unused frame marks. */
   marks(count: number): number[] {
     return Array.from({ length: count }, () => ++this.#lastMark);
   }

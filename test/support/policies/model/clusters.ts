@@ -1,4 +1,4 @@
-/** Clusters to judge: first the cases of the vector file, then random ones. */
+/** Clusters for policy tests, either loaded from the test vectors or generated randomly. */
 import assert from 'node:assert/strict';
 import fc from 'fast-check';
 import { type Ip, parseIp } from '../../../../core/ip.js';
@@ -27,7 +27,7 @@ interface CasePod {
   readonly phase?: string;
 }
 
-/** By probe (`TCP/80`), source and destination: whether a connection passes. */
+/** Whether a connection is allowed, indexed by probe (such as `TCP/80`), source and destination. */
 type Matrix = Record<string, Record<string, Record<string, boolean>>>;
 
 interface Step {
@@ -104,7 +104,10 @@ export const placements: readonly (readonly [string, NodeOf])[] = [
   ['two nodes', ({ ip }) => (Number(ip.split('.').at(-1)) % 2 === 0 ? 'n1' : 'n2')],
 ];
 
-/** The cluster of a case at its start and after each step; it is changed in place. */
+/**
+ * Yields a test case's cluster in its initial state and after each step. The cluster is modified in
+ * place.
+ */
 export function* statesOf(one: Case, nodeOf: NodeOf) {
   const cluster = clusterOf(one, nodeOf);
   const outside = new Map(one.externals.map(({ name, ip }) => [name, ip]));
@@ -126,12 +129,12 @@ export function* statesOf(one: Case, nodeOf: NodeOf) {
 }
 
 export const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
-/** Those between which the ports and ranges of policies make a difference. */
+/** Ports that distinguish the port rules of the generated policies. */
 export const PORTS = [80, 81, 85, 90] as const;
 
-/** Where the pods are. */
+/** The addresses and CIDRs to use when generating a cluster. */
 export interface Places {
-  /** Of each pod its addresses. */
+  /** The addresses of each pod. */
   readonly ips: readonly (readonly string[])[];
   readonly ranges: readonly string[];
   readonly fewestPods: number;
@@ -216,7 +219,7 @@ export function worldOf(places: Places): fc.Arbitrary<World> {
   });
 }
 
-/** @param nodeOf the node of the pod with that number. */
+/** Builds a `Cluster` from a generated model. `nodeOf` maps a pod's index to its node name. */
 export function clusterFor(world: World, nodeOf: (index: number) => string): Cluster {
   const cluster = new Cluster();
   for (const [index, name] of NAMESPACES.entries()) {

@@ -1,6 +1,6 @@
 /**
- * A direct reading of what policies mean, on objects as a user writes them. It shares no code with
- * the compiler or the parsers, so that both can be wrong in one way only by chance.
+ * Reference implementation of NetworkPolicy semantics, used as a test oracle. It shares no code
+ * with the policy compiler or the parsers, so they are unlikely to have the same bug.
  * Source: networking.k8s.io/v1.
  */
 export type Labels = Record<string, string>;
@@ -31,12 +31,12 @@ export interface PodText {
   labels: Labels;
   ips: string[];
   finished: boolean;
-  /** The number of its port of the name `web`, TCP. */
+  /** Number of the pod's TCP port named `web`. */
   web: number;
 }
 
 export interface World {
-  /** In the order of NAMESPACES. */
+  /** Labels of each namespace, in the order of NAMESPACES. */
   namespaceLabels: Labels[];
   pods: PodText[];
   policies: PolicyText[];
@@ -51,7 +51,9 @@ export interface Trip {
   port: number;
 }
 
-/** @returns whether a new connection passes, wherever the pods run. */
+/**
+ * Returns whether the policies allow a new connection, regardless of which nodes the pods run on.
+ */
 export function allowed(world: World, trip: Trip): boolean {
   return (['Ingress', 'Egress'] as const).every((direction) => {
     const subject = podAt(world, direction === 'Ingress' ? trip.to : trip.from);
@@ -127,7 +129,10 @@ function selected(selector: SelectorText, labels: Labels): boolean {
   return true;
 }
 
-/** Of one width for each family; only the forms that these tests write: `10.1.0.4`, `fd00::1:4`. */
+/**
+ * Converts an address to a fixed-width bit string. Supports only the forms that these tests use,
+ * such as `10.1.0.4` and `fd00::1:4`.
+ */
 function bits(ip: string): string {
   const binary = (part: number, width: number): string => part.toString(2).padStart(width, '0');
   if (!ip.includes(':')) return [...ip.split('.')].map((part) => binary(Number(part), 8)).join('');
