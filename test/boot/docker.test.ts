@@ -1,7 +1,9 @@
 /**
- * The commands of docs/docker.md on machines with the package and Debian's Docker.
+ * Tests the commands in docs/docker.md on booted machines that have the package and Debian's Docker
+ * installed.
  *
  *   [p1] 192.0.2.1 ── bridge ── 192.0.2.2 [p2]
+ *
  *
  * @tools aegis busybox rpm systemd-nspawn
  */
@@ -14,7 +16,7 @@ import { requireTool } from '../support/requirements.js';
 import { waitFor } from '../support/wait.js';
 
 const DEADLINE_MS = 60_000;
-/** Docker may make control groups, as on a real machine; its image has busybox only. */
+/** Starts Docker with writable cgroups, as on a real host, and imports a minimal busybox image. */
 const START_DOCKER = `
   for each in /sys/fs/cgroup /sys/fs/cgroup/*; do
     ! mountpoint -q $each || mount -o remount,bind,rw $each
@@ -23,7 +25,7 @@ const START_DOCKER = `
   mkdir -p /run/image/bin; cd /run/image/bin; mv /root/busybox .; chmod +x busybox
   ln -s busybox sleep; ln -s busybox ping; tar -C /run/image -c . | docker import - busybox`;
 
-test('containers of two packaged hosts find each other by name', async (t) => {
+test('containers on two hosts installed from the package reach each other by name', async (t) => {
   const built = requireTool(t, 'busybox') ? await providePackages(t) : null;
   if (built === null) return;
   const p1 = await Machine.boot(t, built);

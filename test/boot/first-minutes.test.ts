@@ -1,11 +1,12 @@
 /**
- * The first minutes of two new servers, and their first update. All they need comes from a web
- * server that has nothing but the folder of a release. What is typed is printed, with keystrokes
- * and seconds; docs/releasing.md has the installation commands.
+ * Tests installation, joining, rebooting and upgrading on two new servers. The servers download
+ * everything from a web server that serves only a release directory. The test prints each command
+ * with its keystroke count and duration. The installation commands come from docs/releasing.md.
  *
  *   blue ── [p1] 192.0.2.1 ──┬── 192.0.2.2 [p2] ── green
  *                        192.0.2.80
  *                        web server
+ *
  *
  * @tools aegis apt-ftparchive busybox createrepo_c gpg rpm systemd-nspawn
  */
@@ -25,37 +26,37 @@ import { projectRoot } from '../support/vectors.js';
 import { patient, waitFor } from '../support/wait.js';
 
 const DEADLINE_MS = 30_000;
-const HEARD_MS = 3_000;
+const NAME_PROPAGATION_MS = 3_000;
 const PING = 'ping -c 1 -W 2';
 const WEB_SERVER = '192.0.2.80';
-/** Between two lines of the stream. */
+/** Interval between lines of the TCP test stream. */
 const INTERVAL_MS = 20;
 const TOOLS = ['busybox', 'gpg', 'apt-ftparchive', 'createrepo_c', 'rpm', 'rpmbuild'];
 
 /** Returns the installation command in docs/releasing.md that downloads with this program. */
-function installation(program: string): string {
+function installCommand(program: string): string {
   const text = readFileSync(join(projectRoot, 'docs/releasing.md'), 'utf8');
   const [line] = new RegExp(`^${program} .*ADDRESS$`, 'm').exec(text) ?? [];
   assert.ok(line !== undefined, `docs/releasing.md has no installation command with ${program}`);
   return line.replaceAll('ADDRESS', `http://${WEB_SERVER}`);
 }
 
-/** As after a release. */
+/** Builds a copy of the Debian package with a higher version number, to simulate a new release. */
 async function buildNextVersion(packages: string, deb: string): Promise<void> {
   const tree = join(packages, 'next');
   await runOk(['dpkg-deb', '--raw-extract', join(packages, deb), tree]);
-  const raise = (path: string, version: string): void => {
+  const bumpVersion = (path: string, version: string): void => {
     const text = readFileSync(join(tree, path), 'utf8');
     writeFileSync(join(tree, path), text.replace(version, `${version}9.`));
   };
-  raise('DEBIAN/control', 'Version: ');
-  raise('usr/lib/weave-net/lib/package.json', '"version": "');
+  bumpVersion('DEBIAN/control', 'Version: ');
+  bumpVersion('usr/lib/weave-net/lib/package.json', '"version": "');
   await runOk(['dpkg-deb', '-Znone', '--build', tree, join(packages, 'weave-net_9.deb')]);
 }
 
 /**
- * A TCP stream of numbers between two workloads.
- * @returns a function that ends it. Its result is the longest pause in milliseconds.
+ * Starts a TCP stream of consecutive numbers between two workloads. Returns a function that stops
+ * the stream, checks that no data was lost, and returns the longest pause in milliseconds.
  */
 async function startStream(
   [from, to]: readonly [string, string],
@@ -89,7 +90,7 @@ async function startStream(
   };
 }
 
-test('two servers, two lines, and they talk; so they do after a reboot and an update', async (t) => {
+test('two new servers install, join and reach each other, including after a reboot and an upgrade', async (t) => {
   if (!TOOLS.every((tool) => requireTool(t, tool))) return;
   const built = await providePackages(t);
   if (built === null) return;
@@ -110,8 +111,8 @@ test('two servers, two lines, and they talk; so they do after a reboot and an up
     ['p2', p2],
   ] as const;
   for (const [index, [name, machine]] of machines.entries()) {
-    // What an installer sets, and the id that machines made from one image share. Debian's own
-    // mirror is out of reach.
+    // Configure the network and hostname as an OS installer would. Both machines get the same
+    // machine ID, like clones of one image. Remove the Debian mirror, which is unreachable.
     await machine.ok(`
       printf '[Service]\\nType=oneshot\\nExecStart=ip addr add 192.0.2.${index + 1}/24 dev host0\\n' \
         > /etc/systemd/system/cable.service
@@ -125,22 +126,22 @@ test('two servers, two lines, and they talk; so they do after a reboot and an up
       rm /etc/apt/sources.list`);
   }
   const newcomer = new Newcomer();
-  await newcomer.types(p1, 'p1', `umask 027; ${installation('curl')}`);
-  await newcomer.types(p2, 'p2', installation('wget'));
+  await newcomer.types(p1, 'p1', `umask 027; ${installCommand('curl')}`);
+  await newcomer.types(p2, 'p2', installCommand('wget'));
   const launched = await newcomer.types(p1, 'p1', 'weave launch');
   assert.match(launched, /^This host is 10\.\d+\.\d+\.\d+, p1\.weave\.local\.$/m);
   const line = /echo \S+ \| weave join \S+/.exec(launched)?.[0] ?? '';
   const joined = await newcomer.pastes(p2, 'p2', line);
   assert.match(joined, /^Connected to p1, encrypted\.$/m);
   const last = joined.split('\n').at(-1) ?? '';
-  const told = /^This host is ([\d.]+), p2\.weave\.local\. Try: (ping p1\.weave\.local)$/.exec(
+  const advice = /^This host is ([\d.]+), p2\.weave\.local\. Try: (ping p1\.weave\.local)$/.exec(
     last,
   );
-  assert.ok(told !== null, joined);
-  // The advice as it stands; `-c` ends it.
-  await newcomer.types(p2, 'p2', `${told[2]} -c 1`);
-  // Nobody is at the other terminal at once.
-  await waitFor('name of the newcomer', HEARD_MS, async () => {
+  assert.ok(advice !== null, joined);
+  // Run the suggested ping command, adding `-c` so that it exits.
+  await newcomer.types(p2, 'p2', `${advice[2]} -c 1`);
+  // Allow the name time to propagate, as it would while a user switches terminals.
+  await waitFor('name of the newcomer', NAME_PROPAGATION_MS, async () => {
     return (await p1.sh('getent hosts p2.weave.local')).code === 0;
   });
   await newcomer.types(p1, 'p1', `${PING} p2.weave.local`);
@@ -156,25 +157,27 @@ test('two servers, two lines, and they talk; so they do after a reboot and an up
     });
   }
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);
-  // /etc/hosts can still have the name from before the reboot, so the ping may precede the gossip.
+  // /etc/hosts may still contain the name from before the reboot, so the ping can succeed before
+  // the name arrives by gossip.
   const status = await waitFor('p1 in the status of p2', DEADLINE_MS, async () => {
     const [hosts] = (await p2.ok('weave status')).match(/Hosts: [\s\S]*/) ?? [''];
     assert.match(hosts, /p1\.weave\.local\n/);
     return hosts;
   });
-  assert.match(status, new RegExp(`${told[1]} +p2\\.weave\\.local \\(this host\\)`));
+  assert.match(status, new RegExp(`${advice[1]} +p2\\.weave\\.local \\(this host\\)`));
 
-  // An update, while workloads talk.
+  // Upgrade both hosts while their workloads exchange traffic.
   await p1.ok('ip netns add blue');
   await p2.ok('ip netns add green; weave attach green');
   const blue = (await p1.ok('weave attach blue')).trim();
   const namespaces = [p2.fileOf('/run/netns/green'), p1.fileOf('/run/netns/blue')] as const;
   await buildNextVersion(packages, deb);
-  // It blocks this process, which would count as a pause of the stream.
+  // Build the repository before starting the stream. The build blocks this process, which would be
+  // measured as a pause in the stream.
   buildRepository(packages, site, signing);
   const endStream = await startStream(namespaces, blue);
   for (const [name, machine] of machines) {
-    // Nobody answers its question.
+    // Pass -y because the test cannot answer apt's confirmation prompt.
     await newcomer.types(machine, name, 'apt update && apt upgrade -y');
     await waitFor('the new version', DEADLINE_MS, async () =>
       /Version: 9\./.test((await machine.sh('weave status')).stdout),
@@ -190,16 +193,16 @@ test('two servers, two lines, and they talk; so they do after a reboot and an up
 Both answer by name ${seconds} s after they have booted.
 A TCP stream pauses for ${pauseMs.toFixed(0)} ms at most while both hosts are updated.`);
 
-  // Nothing of it stays.
+  // Purging the package must remove the bridge, the state and the /etc/hosts entries.
   await p2.ok('apt purge -y weave-net');
   assert.equal(await p2.ok('cat /etc/hosts'), '127.0.0.1\tlocalhost\n127.0.1.1\tp2\n');
   assert.equal((await p2.sh('ip link show weave')).code, 1, 'the bridge is gone');
   assert.equal((await p2.sh('ls /etc/weave /var/lib/weave')).code, 2, 'so are all files');
 
-  // The other package, into the same machine with a database of its own.
+  // Install the RPM package on the same machine. rpm has its own package database.
   const rpm = readdirSync(packages).find((name) => name.endsWith('.rpm')) ?? '';
   await p2.install(['rpm', '--nodeps', '--install', join(packages, rpm)]);
-  // The first one has been used.
+  // Join tokens are single-use, so create a new token.
   const again = /echo \S+ \| weave join \S+/.exec(await p1.ok('weave join-token'))?.[0] ?? '';
   assert.match(await p2.ok(again), /\(p2\) pid \d+/);
   await waitFor('the connection', DEADLINE_MS, async () =>

@@ -1,5 +1,6 @@
 /**
- * `weave launch` where the unit is installed: options, variables, reboots, failures, reset.
+ * Tests `weave launch` on a host where the systemd unit is installed: options, environment
+ * variables, reboots, failed launches and reset.
  *
  * @tools systemd-nspawn
  */
@@ -12,7 +13,7 @@ import { waitFor } from '../support/wait.js';
 const UNIT = '/etc/systemd/system/weave.service';
 const SETTINGS = '/etc/weave/weave.yaml';
 
-test('the service is what its user has launched', async (t) => {
+test('weave launch configures the systemd service, and the settings persist across a reboot', async (t) => {
   if (!requireTun(t)) return;
   if (!['systemd-nspawn', 'debootstrap', 'nsenter'].every((tool) => requireTool(t, tool))) return;
   const machine = await Machine.boot(t, { hasProject: true });
@@ -47,7 +48,7 @@ test('the service is what its user has launched', async (t) => {
   assert.equal(await state('is-active'), 'inactive', 'not tried again and again');
   assert.equal(await machine.ok(`cat ${SETTINGS}`), before);
 
-  // One file has all settings, whoever wrote them.
+  // Manual edits and `weave launch` share the same configuration file.
   await machine.ok(`sed -i 's/mtu: 1300.*/mtu: 1200/' ${SETTINGS}`);
   const again = await machine.sh('weave launch');
   assert.match(again.stderr, /Also set in .*weave\.yaml: .*no-dns: true/);
@@ -69,8 +70,8 @@ test('the service is what its user has launched', async (t) => {
   await machine.ok('weave reset');
   assert.equal(await state('is-enabled'), 'disabled');
   assert.equal(await machine.ok(`cat ${SETTINGS}`), 'mtu: 1200\n');
-  const words = ['--nickname=my "host"\\', '--hostname-match=^aws-(.*)$', '--dns-ttl=7'];
-  await machine.ok(`weave launch --password= --no-restart ${words.map((w) => `'${w}'`).join(' ')}`);
+  const args = ['--nickname=my "host"\\', '--hostname-match=^aws-(.*)$', '--dns-ttl=7'];
+  await machine.ok(`weave launch --password= --no-restart ${args.map((w) => `'${w}'`).join(' ')}`);
   const report = await machine.ok(`weave report -f '{{.Router.NickName}} {{.DNS.TTL}}'`);
   assert.equal(report, 'my "host"\\ 7');
   assert.match(await machine.ok('weave status'), /Encryption: disabled/);

@@ -1,9 +1,10 @@
 /**
- * What the manual promises of a host, on machines that boot systemd and have the package: all else
- * runs the router with rights that only resemble those of its unit. After each story both hosts
- * have no faults.
+ * Tests the behaviour described in the manual on machines that boot systemd and have the package
+ * installed. Other suites only approximate the privileges of the systemd unit. After each scenario,
+ * `weave doctor` must report no problems on either host.
  *
  *   w ── [p1] 192.0.2.1 ── gateway ── 198.51.100.2 [p2] ── w
+ *
  *
  * @tools aegis busybox firewalld iptables rpm systemd-nspawn ufw
  */
@@ -19,15 +20,18 @@ import { waitFor } from '../support/wait.js';
 
 const DEADLINE_MS = 15_000;
 const INTERVAL_MS = 1_000;
-/** Hosts that don't reach each other lose their connection within five seconds. */
+/**
+ * How long to wait for a routing loop to show. Hosts that cannot reach each other disconnect within
+ * five seconds.
+ */
 const ROUTED_MS = 8_000;
 const SETTINGS = '/etc/weave/weave.yaml';
 const NETWORKS = ['192.0.2', '198.51.100'];
 
-type Story = (p1: Machine, p2: Machine) => Promise<unknown>;
+type Scenario = (p1: Machine, p2: Machine) => Promise<unknown>;
 
-/** Waits until a command prints that. */
-const sees = (machine: Machine, command: string, pattern: RegExp): Promise<string> =>
+/** Runs a command repeatedly until its output matches the pattern. */
+const expectOutput = (machine: Machine, command: string, pattern: RegExp): Promise<string> =>
   waitFor(
     `${pattern} from ${command}`,
     DEADLINE_MS,
@@ -39,15 +43,16 @@ const sees = (machine: Machine, command: string, pattern: RegExp): Promise<strin
     INTERVAL_MS,
   );
 
-const WELL = /^(ok .*\n( +-> .*\n)?)*ok +hosts: 1 of 1 .*\n(ok .*\n( +-> .*\n)?)*\nNo faults found/;
+const HEALTHY =
+  /^(ok .*\n( +-> .*\n)?)*ok +hosts: 1 of 1 .*\n(ok .*\n( +-> .*\n)?)*\nNo faults found/;
 const pings = (machine: Machine, name: string, inside = 'ip netns exec w') =>
-  sees(machine, `${inside} ping -c 1 -W 1 ${name}`, /1 received/);
+  expectOutput(machine, `${inside} ping -c 1 -W 1 ${name}`, /1 received/);
 const serve = (name: string, address: string): string =>
   `systemd-run --collect --unit ${name} busybox httpd -f -p ${address}`;
 
-/** Pastes the remedies of all warnings and faults, once that one is among them. */
-async function follow(machine: Machine, finding: RegExp): Promise<void> {
-  const text = await sees(machine, 'weave doctor', finding);
+/** Waits for `weave doctor` to report the given finding, then runs every fix that it suggests. */
+async function applyDoctorFixes(machine: Machine, finding: RegExp): Promise<void> {
+  const text = await expectOutput(machine, 'weave doctor', finding);
   for (const [, fix = ''] of text.matchAll(/^(?:warning|FAULT).*\n +-> (.*)/gm)) {
     await machine.ok(fix);
   }
@@ -59,112 +64,122 @@ s.setsockopt(0, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(group[0]) + bytes(4))
 const SEND = `${GROUP}; import time
 while True: s.sendto(b"hello", group); time.sleep(0.1)`;
 
-const STORIES: Readonly<Record<string, Story>> = {
-  'the package has alert rules and dashboard, and the command helps': async (p1) => {
+const SCENARIOS: Readonly<Record<string, Scenario>> = {
+  'the package includes alert rules and a dashboard, and the CLI explains usage errors': async (
+    p1,
+  ) => {
     await p1.ok('cd /usr/share/weave-net; test -s alerts.yaml && test -s dashboard.json');
-    await sees(p1, 'weave --version', /^weave 3/);
-    await sees(p1, 'weave statsu', /did you mean 'weave status'/);
-    await sees(p1, 'weaver --check-config --ipalloc-range 224.0.0.0/8', /a multicast address/);
-    await sees(p1, 'weaver --check-config 2001:db8::1:6783', /write \[2001:db8::1\]:6783/);
+    await expectOutput(p1, 'weave --version', /^weave 3/);
+    await expectOutput(p1, 'weave statsu', /did you mean 'weave status'/);
+    await expectOutput(
+      p1,
+      'weaver --check-config --ipalloc-range 224.0.0.0/8',
+      /a multicast address/,
+    );
+    await expectOutput(p1, 'weaver --check-config 2001:db8::1:6783', /write \[2001:db8::1\]:6783/);
   },
-  'hosts and workloads have names, also without the domain': async (p1) => {
+  'host and workload names resolve without the domain suffix': async (p1) => {
     await pings(p1, 'p2', '');
     await pings(p1, 'w2');
-    await sees(p1, 'weave doctor p2', /No faults found/);
+    await expectOutput(p1, 'weave doctor p2', /No faults found/);
   },
-  'a host gets another name': async (p1, p2) => {
+  'changing the hostname updates the DNS name of the host': async (p1, p2) => {
     await p2.ok('hostnamectl set-hostname db1');
     await pings(p1, 'db1', '');
     await p2.ok('hostnamectl set-hostname p2');
     await pings(p1, 'p2', '');
   },
-  'multicast reaches the other host': async (p1, p2) => {
+  'multicast traffic reaches a workload on another host': async (p1, p2) => {
     await p1.ok(`systemd-run --collect --unit sender ip netns exec w python3 -c '${SEND}'`);
-    await sees(p2, `ip netns exec w python3 -c '${LISTEN}'`, /b'hello'/);
+    await expectOutput(p2, `ip netns exec w python3 -c '${LISTEN}'`, /b'hello'/);
     await p1.ok('systemctl stop sender');
   },
-  'a virtual machine gets an address': async (p1) => {
+  'a VM on the bridge gets an address by DHCP': async (p1) => {
     await p1.ok(`ip netns add vm; ip link add vnet0 type veth peer name eth0 netns vm
       ip link set vnet0 master weave up; ip -n vm link set eth0 up`);
-    await sees(p1, 'ip netns exec vm busybox udhcpc -fnq -i eth0 -s /bin/true', /lease of 10\./);
+    await expectOutput(
+      p1,
+      'ip netns exec vm busybox udhcpc -fnq -i eth0 -s /bin/true',
+      /lease of 10\./,
+    );
     await p1.ok('ip link del vnet0');
   },
-  'ufw closes a service': async (p1) => {
+  'weave doctor suggests a working fix when ufw blocks a service': async (p1) => {
     await p1.ok(`${serve('web', '8080')}; ufw allow 6783; ufw --force enable`);
-    await follow(p1, /blocks connections from the overlay to TCP port 8080/);
-    await sees(p1, 'weave doctor', WELL);
+    await applyDoctorFixes(p1, /blocks connections from the overlay to TCP port 8080/);
+    await expectOutput(p1, 'weave doctor', HEALTHY);
     await p1.ok('systemctl stop web; ufw --force reset');
   },
-  'firewalld closes a service': async (p1, p2) => {
+  'weave doctor suggests a working fix when firewalld blocks a service': async (p1, p2) => {
     await p2.ok(`${serve('web', '8080')}; systemctl start firewalld`);
-    await follow(p2, /blocks connections from the overlay to TCP port 8080/);
-    await sees(p2, 'weave doctor', WELL);
-    await sees(p1, 'ip netns exec w busybox wget -O- http://p2:8080/', /404/);
+    await applyDoctorFixes(p2, /blocks connections from the overlay to TCP port 8080/);
+    await expectOutput(p2, 'weave doctor', HEALTHY);
+    await expectOutput(p1, 'ip netns exec w busybox wget -O- http://p2:8080/', /404/);
     await p2.ok('systemctl stop web firewalld');
   },
-  'another program has the port of the status page': async (p1) => {
+  'the router starts with a warning when the dashboard port is in use': async (p1) => {
     await p1.ok(`weave stop; ${serve('other', '127.0.0.1:6782')}`);
-    await sees(p1, 'ss -Hlnt', /:6782/);
+    await expectOutput(p1, 'ss -Hlnt', /:6782/);
     await p1.ok('weave launch');
-    await sees(p1, 'weave status', /failed to start the dashboard/);
+    await expectOutput(p1, 'weave status', /failed to start the dashboard/);
     await p1.ok('systemctl stop other');
   },
-  'a router that is killed comes back, and remembers its events': async (p1) => {
-    await sees(p1, 'weave events', /p2.*has joined/);
+  'a killed router is restarted and keeps its event history': async (p1) => {
+    await expectOutput(p1, 'weave events', /p2.*has joined/);
     await p1.ok('systemctl kill --signal KILL weave');
-    await sees(p1, 'systemctl show -p NRestarts weave', /=1/);
-    await sees(p1, 'weave events', /p2.*has joined/);
+    await expectOutput(p1, 'systemctl show -p NRestarts weave', /=1/);
+    await expectOutput(p1, 'weave events', /p2.*has joined/);
     await pings(p1, 'w2');
   },
-  'a hidden host says what its workloads lack': async (p1) => {
+  'weave status warns that workloads have no default route after weave hide': async (p1) => {
     await p1.ok('weave hide');
-    await sees(p1, 'weave status', /no default route or DNS server/);
+    await expectOutput(p1, 'weave status', /no default route or DNS server/);
     await p1.ok('weave expose');
     await pings(p1, 'w2');
   },
-  'another range is not taken while workloads have addresses': async (p1) => {
+  'a change to ipalloc-range is ignored while workloads have addresses': async (p1) => {
     await p1.ok(`cp ${SETTINGS} /root/before; echo 'ipalloc-range: 10.99.0.0/16' >> ${SETTINGS}
       systemctl reload weave`);
-    await sees(p1, 'weave status', /ignoring ipalloc-range 10\.99\.0\.0\/16/);
+    await expectOutput(p1, 'weave status', /ignoring ipalloc-range 10\.99\.0\.0\/16/);
     await pings(p1, 'w2');
     await p1.ok(`cp /root/before ${SETTINGS}; systemctl reload weave`);
   },
-  'the default route leads over the overlay': async (p1, p2) => {
+  'peers stay connected when the default route points into the overlay': async (p1, p2) => {
     const exit = (await p2.ok('weave expose')).trim();
     await p1.ok(`ip route del default; sleep 4; ip route add default via ${exit} dev weave`);
     await setTimeout(ROUTED_MS);
     await pings(p1, 'w2');
     await p1.ok('ip route replace default via 192.0.2.254');
   },
-  'a report of bugs has no secrets': async (p1) => {
+  'weave bugreport output contains no secrets': async (p1) => {
     const report = await p1.ok(`cd /root; WEAVE_X=s3cr3t AWS_SECRET_ACCESS_KEY=s3cr3t \
       weave bugreport --file report >/dev/null; cat report`);
     assert.match(report, /p2/);
     const password = (await p1.ok('cat /etc/weave/password')).trim();
     assert.ok(!report.includes('s3cr3t') && !report.includes(password));
   },
-  'without a password the kernel forwards the frames': async (p1, p2) => {
+  'connections use fastdp when no password is set': async (p1, p2) => {
     for (const machine of [p1, p2]) await machine.ok('weave stop');
     await p1.ok('weave launch --password=');
     await p2.ok('weave launch --password= 192.0.2.1');
-    await sees(p1, 'weave status connections', /established +fastdp/);
+    await expectOutput(p1, 'weave status connections', /established +fastdp/);
     await pings(p1, 'w2');
   },
-  'rules that were saved and restored do not pile up, and go with a reset': async (p1, p2) => {
+  'restored iptables rules are deduplicated, and weave reset removes them': async (p1, p2) => {
     await p2.ok('iptables -P FORWARD DROP');
-    await sees(p2, 'iptables -S FORWARD', /weave/);
+    await expectOutput(p2, 'iptables -S FORWARD', /weave/);
     const once = await p2.ok('iptables -S');
     await p2.ok('iptables-save > /root/rules; iptables -F; iptables-restore -n < /root/rules');
     await p2.ok('iptables-restore -n < /root/rules');
     await waitFor('each rule once', DEADLINE_MS, async () => (await p2.ok('iptables -S')) === once);
     await p2.ok('weave reset');
     assert.doesNotMatch(await p2.ok('iptables-save; nft list ruleset; cat /etc/hosts'), /weave/);
-    await sees(p1, 'weave doctor', /No faults found/);
+    await expectOutput(p1, 'weave doctor', /No faults found/);
     await p2.ok('weave launch --password= 192.0.2.1');
   },
 };
 
-test('packaged hosts do what the manual says', async (t) => {
+test('hosts installed from the package behave as the manual describes', async (t) => {
   const built = requireTool(t, 'busybox') ? await providePackages(t) : null;
   if (built === null) return;
   const [p1, p2] = [await Machine.boot(t, built), await Machine.boot(t, built)];
@@ -184,10 +199,10 @@ test('packaged hosts do what the manual says', async (t) => {
   }
   await p1.ok('weave launch; weave attach w');
   await p2.ok(`${await p1.ok('weave join-token')}weave attach --name w2 w`);
-  for (const [name, story] of Object.entries(STORIES)) {
+  for (const [name, scenario] of Object.entries(SCENARIOS)) {
     await t.test(name, async () => {
-      await story(p1, p2);
-      for (const machine of [p1, p2]) await sees(machine, 'weave doctor', WELL);
+      await scenario(p1, p2);
+      for (const machine of [p1, p2]) await expectOutput(machine, 'weave doctor', HEALTHY);
     });
   }
 });

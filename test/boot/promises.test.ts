@@ -1,9 +1,10 @@
 /**
- * Machines that boot systemd, with the package: copies of one installed disk are hosts of their
- * own, and frames pass with each cipher. Reboots and upgrades are in first-minutes.test.ts, the
- * rest of the manual in manual.test.ts.
+ * Tests that clones of an installed disk become independent hosts, and that traffic flows with each
+ * cipher. The machines boot systemd and have the package installed. See first-minutes.test.ts for
+ * reboots and upgrades, and manual.test.ts for the rest of the manual.
  *
  *   w ── [p1] 192.0.2.1 ── bridge ── 192.0.2.2 [p2] ── w       p2 is a copy of p1's disk
+ *
  *
  * @tools aegis rpm systemd-nspawn
  */
@@ -15,16 +16,16 @@ import { waitFor } from '../support/wait.js';
 
 const DEADLINE_MS = 60_000;
 const SETTINGS = '/etc/weave/weave.yaml';
-/** What makes a host or a network what it is. */
+/** Prints the network password and the host key, which must differ between clones. */
 const IDENTITY = 'cat /etc/weave/password; base64 /var/lib/weave/weavehost-key';
-/** Each setting, and what the log of a connection says then. */
-const PATHS = [
+/** Each cipher setting, with the connection log entry that it should produce. */
+const CIPHER_SETTINGS = [
   ['', /cipher=ae/],
   ['cipher: nacl', /cipher=nacl/],
   ['cipher: aes-256-gcm', /cipher=aes-256-gcm/],
 ] as const;
 
-test('copies of an installed disk are hosts of their own, and use each cipher', async (t) => {
+test('clones of an installed disk get their own identity and can communicate with each cipher', async (t) => {
   const built = await providePackages(t);
   if (built === null) return;
   const p1 = await Machine.boot(t, built);
@@ -50,7 +51,7 @@ test('copies of an installed disk are hosts of their own, and use each cipher', 
   const address = (await p1.ok('weave attach w')).trim();
   await p2.ok('weave attach w');
 
-  for (const [setting, shown] of PATHS) {
+  for (const [setting, shown] of CIPHER_SETTINGS) {
     await Promise.all(
       [p1, p2].map((machine) =>
         machine.ok(`cp -n ${SETTINGS} /root/before; cp /root/before ${SETTINGS}

@@ -1,5 +1,6 @@
 /**
- * Printed advice works when it is pasted: the rows of support/remedies.ts that take minutes.
+ * Checks that the fixes suggested in error messages work when pasted into a shell. This file runs
+ * the slow cases from support/remedies.ts.
  *
  * @tools busybox iptables ufw
  */

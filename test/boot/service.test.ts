@@ -1,5 +1,6 @@
 /**
- * deploy/weave.service under a real systemd: start, reload, journal, watchdog, stop.
+ * Tests deploy/weave.service under a real systemd: start, reload, journal logging, watchdog and
+ * stop.
  *
  * @tools systemd-nspawn
  */
@@ -12,7 +13,7 @@ import { waitFor } from '../support/wait.js';
 const DEADLINE_MS = 30_000;
 const CONFIG = '/etc/weave/weave.yaml';
 
-test('the unit starts, reloads, logs with priorities, is watched, and stops', async (t) => {
+test('the systemd unit supports start, reload, log priorities, watchdog restarts and stop', async (t) => {
   if (!requireTun(t)) return;
   if (!['systemd-nspawn', 'debootstrap', 'nsenter'].every((tool) => requireTool(t, tool))) return;
   const machine = await Machine.boot(t, { hasProject: true });
@@ -33,7 +34,7 @@ test('the unit starts, reloads, logs with priorities, is watched, and stops', as
     printf '[Service]\\nWatchdogSec=10\\n' > /etc/systemd/system/weave.service.d/test.conf
     systemctl daemon-reload`);
 
-  // Returns only when the router has told that it is ready.
+  // `systemctl start` blocks until the router reports that it is ready.
   await machine.ok('systemctl start weave');
   assert.match(await show('StatusText'), /^peer /);
   assert.match(await machine.ok('node /opt/weave-net/dist/cli/weave.js status'), /Service: router/);
@@ -42,7 +43,7 @@ test('the unit starts, reloads, logs with priorities, is watched, and stops', as
     `printf 'log-level: debug\\nport: 7000\\n' >> ${CONFIG}; systemctl reload weave`,
   );
   await waitJournal(/configuration reloaded/);
-  // The port needs another process, which takes over.
+  // Changing the port requires a handover to a new router process.
   await waitJournal(/starting a new process to apply.*port/);
   await waitFor('the new port', DEADLINE_MS, async () => {
     return (await machine.sh('ss -Htln sport = :7000')).stdout.includes(':7000');
@@ -57,7 +58,7 @@ test('the unit starts, reloads, logs with priorities, is watched, and stops', as
   await machine.ok(`sed -i /prot/d ${CONFIG}`);
 
   const first = await show('MainPID');
-  // As if a package had been upgraded.
+  // Simulate a package upgrade by changing the version in package.json.
   await machine.ok(`
     sed 's/"version": "/&9./' /opt/weave-net/package.json > /root/package.json
     mount --bind /root/package.json /opt/weave-net/package.json

@@ -1,7 +1,7 @@
 /**
- * What the router may write to the API server of a cluster: all that it has to, on its own node,
- * and nothing else. Both manifests with roles and admission policies, in a real API server without
- * nodes.
+ * Tests the RBAC roles and admission policies of both manifests against a real API server with no
+ * running nodes. The router must be able to make every write that it needs for its own node, and no
+ * other writes.
  *
  * @tools busybox cni-plugins iptables kubernetes openssl
  */
@@ -43,9 +43,9 @@ interface Manifest {
 
 const isWrite = (right: string): boolean => !/^(get|list|watch) /.test(right);
 
-/** A router's account, whose token is that of a pod on its node. */
+/** A router's service account, with a token bound to a pod on the router's node. */
 class Account {
-  /** Everything that it was allowed to write, as `patch nodes/status`. */
+  /** The successful API calls so far, as verb and resource, for example `patch nodes/status`. */
   readonly written = new Set<string>();
   readonly client: ApiClient;
 
@@ -59,14 +59,17 @@ class Account {
       const value = await json(call);
       const [verb = '', resource = ''] = call.right.split(' ');
       this.written.add(`${verb} ${resource.replace(/^(secrets|configmaps)\/.*/, '$1')}`);
-      // One that makes a new object needs both rights.
+      // A server-side apply that creates an object needs the create permission as well as patch.
       if (call.body?.type.includes('apply-patch')) this.written.add(`create ${resource}`);
       return value;
     };
   }
 }
 
-/** Both nodes have a pod of the DaemonSet, without a kubelet that would run it. */
+/**
+ * Creates both nodes with a placeholder router pod on each, and returns an account for each pod. No
+ * kubelet runs the pods.
+ */
 async function accounts(lab: Lab, cluster: Cluster): Promise<[Account, Account]> {
   const ca = readFileSync(join(dirname(cluster.kubeconfig), 'ca.crt'), 'utf8');
   const made: Account[] = [];
@@ -94,8 +97,9 @@ async function accounts(lab: Lab, cluster: Cluster): Promise<[Account, Account]>
 }
 
 /**
- * The roles allow exactly what the router writes, and each admission policy refuses something.
- * @param refused to be refused, in the words of the policies.
+ * Asserts that the manifest's roles allow exactly the writes that the router makes, and that each
+ * admission policy rejects at least one request.
+ * @param steps.refused Requests that must be rejected with the message of an admission policy.
  */
 async function check(
   manifest: string,
@@ -109,17 +113,21 @@ async function check(
   const messages = documents.flatMap(
     ({ spec }) => spec?.validations?.map(({ message }) => message) ?? [],
   );
-  const heard = new Set<string>();
+  const seenMessages = new Set<string>();
   for (const [index, attempt] of steps.refused.entries()) {
-    // A policy works some seconds after it was applied.
+    // An admission policy takes a few seconds to take effect.
     await waitFor(`refusal ${index} of ${manifest}`, LIMIT_MS, async () => {
-      const said = await attempt().then(() => '', String);
-      const message = messages.find((one) => said.includes(one));
-      if (message !== undefined) heard.add(message);
+      const errorMessage = await attempt().then(() => '', String);
+      const message = messages.find((one) => errorMessage.includes(one));
+      if (message !== undefined) seenMessages.add(message);
       return message !== undefined;
     });
   }
-  assert.deepEqual([...heard].sort(), [...new Set(messages)].sort(), 'each policy has an attempt');
+  assert.deepEqual(
+    [...seenMessages].sort(),
+    [...new Set(messages)].sort(),
+    'each policy has an attempt',
+  );
   own.written.clear();
   for (const write of steps.writes) await write();
   const allowed = documents.flatMap(({ rules = [] }) =>
@@ -134,13 +142,13 @@ async function check(
   );
 }
 
-test('routers may write what they have to, on their own nodes only', async (t) => {
+test('a router has exactly the API write permissions that it needs, limited to its own node', async (t) => {
   const programs = requirePrograms(t);
   if (programs === null) return;
   const lab = Lab.forTest(t);
   await lab.explain(t, async () => {
     const cluster = await Cluster.start(lab, programs, { nodes: 0 });
-    // This process calls the API server, too.
+    // Connect the test process to the cluster network so that it can reach the API server.
     const ends = `link add test master br0 up type veth peer name api netns ${process.pid}`;
     await cluster.run(['ip', ...ends.split(' ')]);
     runSync(['ip', 'address', 'add', '198.51.100.99/24', 'dev', 'api']);
@@ -208,7 +216,7 @@ test('routers may write what they have to, on their own nodes only', async (t) =
     const [slice] = slices(connected('mine', '10.32.0.5')) as [ServiceSlice];
     const foreign = slicesOf(services, [connected('foreign', '10.32.0.9')], foreignNode);
     await foreignWriter.write(foreign);
-    /** As a writer that has found it among its own. */
+    /** Applies an EndpointSlice directly, bypassing the checks in SliceWriter. */
     const write = async (value: object, name = slice.metadata.name): Promise<unknown> => {
       const path = `/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/${name}`;
       const query = new URLSearchParams({ fieldManager: 'weave-net', force: 'true' });
@@ -224,7 +232,7 @@ test('routers may write what they have to, on their own nodes only', async (t) =
     await check('beside/weave-beside.yaml', own, {
       refused: [
         () => conditions.setCondition(find('foreign'), connectedCondition([])),
-        // It would get traffic for the service.
+        // A slice with ports would attract the service's traffic to the pod.
         () => write({ ...slice, ports: [{ port: 80, protocol: 'TCP' }] }),
         () => write({ ...slice, metadata: { ...slice.metadata, labels } }),
         () => write({ ...slice, metadata: { ...foreign[0]?.metadata } }, foreignName),
@@ -240,7 +248,7 @@ test('routers may write what they have to, on their own nodes only', async (t) =
         ),
         () =>
           writer.write(slices(connected('mine', '10.32.0.6'), connected('second', '10.32.0.7'))),
-        // After a restart it finds what it wrote before.
+        // After a restart, the writer must find the slices that it wrote earlier.
         () => new SliceWriter(own.client, 'node-1').write(slices(connected('second', '10.32.0.7'))),
         () => writer.write(slices()),
         () => api.readRecord(),

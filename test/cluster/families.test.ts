@@ -1,9 +1,10 @@
 /**
- * Clusters with both families, and with IPv6 only: who reaches whom in each of them, by real
- * connections, and what network policies say about it.
+ * Tests connectivity and network policies in dual-stack and IPv6-only clusters, using real
+ * connections in each address family.
  *
  *   outside ── br0 ┬─ node-1: pods a, near
  *                  └─ node-2: pods far, host (on the host's network)
+ *
  *
  * @tools busybox cni-plugins iptables kubernetes openssl
  */
@@ -35,7 +36,7 @@ const HOST_NETWORK_PORT = 8081;
 const HOST_PORT = 18_080;
 const NODE_PORT = 30_080;
 
-/** Everything that tests ask for, in one family. */
+/** The addresses that the tests connect to, in one address family. */
 interface Addresses {
   readonly family: Family;
   readonly pods: Readonly<Record<'a' | 'near' | 'far', Ip>>;
@@ -44,13 +45,13 @@ interface Addresses {
   readonly outside: Ip;
 }
 
-interface Stage {
+interface Fixture {
   readonly cluster: Cluster;
   readonly places: Readonly<Record<'a' | 'near' | 'far' | 'node-1' | 'outside', Place>>;
   readonly families: readonly Addresses[];
 }
 
-async function start(lab: Lab, cluster: Cluster): Promise<Stage> {
+async function start(lab: Lab, cluster: Cluster): Promise<Fixture> {
   await cluster.apply(manifestText('base/weave-net.yaml'));
   await cluster.waitRollout();
   const [first, second] = cluster.nodes as [ClusterNode, ClusterNode];
@@ -94,11 +95,11 @@ async function start(lab: Lab, cluster: Cluster): Promise<Stage> {
 }
 
 type Row = readonly [
-  from: keyof Stage['places'],
+  from: keyof Fixture['places'],
   to: Ip,
   port: number,
   by: string,
-  /** Whom the server sees; null: any address of the path. */
+  /** The source address that the server must see, or null if any address is acceptable. */
   client: Ip | null,
 ];
 
@@ -109,7 +110,7 @@ function connections({ pods, services, nodes, outside }: Addresses): readonly Ro
     ['a', pods.far, WEB_PORT, 'far', pods.a],
     ['far', pods.a, WEB_PORT, 'a', pods.far],
     ['a', services.far, 80, 'far', pods.a],
-    // A pod reaches itself by its service.
+    // Hairpin traffic: a pod reaches itself through its own service.
     ['a', services.a, 80, 'a', null],
     ['node-1', pods.near, WEB_PORT, 'near', null],
     ['node-1', pods.far, WEB_PORT, 'far', null],
@@ -125,8 +126,8 @@ function connections({ pods, services, nodes, outside }: Addresses): readonly Ro
   ];
 }
 
-/** All that is wrong, as one list. */
-async function checkConnections({ places, families }: Stage): Promise<void> {
+/** Tries every expected connection and reports all failures together. */
+async function checkConnections({ places, families }: Fixture): Promise<void> {
   const wrong: string[] = [];
   for (const addresses of families) {
     for (const [from, to, port, by, client] of connections(addresses)) {
@@ -149,8 +150,11 @@ const policy = (name: string, spec: object): object => ({
 const selecting = (app: string): object => ({ podSelector: { matchLabels: { app } } });
 const block = (ip: Ip): object => ({ ipBlock: { cidr: `${ip}/${bitsOf(ip)}` } });
 
-/** Of pod far, in each family. @returns such as `a4 a6 near4`. */
-async function whoReachesFar({ places, families }: Stage): Promise<string> {
+/**
+ * Returns the sources and address families that can reach the pod `far`, for example `a/4 a/6
+ * near/4`.
+ */
+async function whoReachesFar({ places, families }: Fixture): Promise<string> {
   const who: string[] = [];
   for (const from of ['a', 'near', 'node-1'] as const) {
     for (const { family, pods } of families) {
@@ -161,13 +165,13 @@ async function whoReachesFar({ places, families }: Stage): Promise<string> {
   return who.join(' ');
 }
 
-async function checkPolicies(stage: Stage): Promise<void> {
-  const { cluster, families } = stage;
+async function checkPolicies(fixture: Fixture): Promise<void> {
+  const { cluster, families } = fixture;
   const inAll = (from: string): string =>
     families.map(({ family }) => `${from}/${family}`).join(' ');
   const expect = (what: string, who: string): Promise<boolean> =>
     waitFor(`${what}: ${who}`, LIMIT_MS, async () => {
-      const now = await whoReachesFar(stage);
+      const now = await whoReachesFar(fixture);
       if (now !== who) throw new Error(`now: ${now}`);
       return true;
     });
@@ -197,8 +201,8 @@ async function checkPolicies(stage: Stage): Promise<void> {
   await cluster.kubectlOk('delete', 'networkpolicy', 'near');
 }
 
-/** Names of services and of outside, by servers that pods reach in the cluster's main family. */
-async function checkNames({ cluster, families }: Stage): Promise<void> {
+/** Checks that pods can resolve service names and external names through the cluster DNS. */
+async function checkNames({ cluster, families }: Fixture): Promise<void> {
   const expected = families.flatMap(({ family, services }): (readonly [string, string])[] => [
     ['far.default.svc.cluster.local', services.far],
     [OUTSIDE.name, family === 4 ? OUTSIDE.address : OUTSIDE.address6],
@@ -221,20 +225,22 @@ async function checkCluster(t: TestContext, families: readonly Family[]): Promis
   await lab.explain(t, async () => {
     const images = (folder: string): readonly string[] =>
       coredns === null ? [] : [buildProgramImage(folder, coredns, [COREDNS_IMAGE])];
-    const stage = await start(
+    const fixture = await start(
       lab,
       await Cluster.start(lab, programs, { nodes: 2, families, images }),
     );
-    await checkConnections(stage);
-    await checkPolicies(stage);
+    await checkConnections(fixture);
+    await checkPolicies(fixture);
     if (coredns === null) {
       t.diagnostic('without names, which need the program coredns');
       return;
     }
-    await installDns(stage.cluster, { program: coredns, folder: lab.folder });
-    await checkNames(stage);
+    await installDns(fixture.cluster, { program: coredns, folder: lab.folder });
+    await checkNames(fixture);
   });
 }
 
-test('a cluster with both families', (t) => checkCluster(t, [4, 6]));
-test('a cluster with IPv6 only', (t) => checkCluster(t, [6]));
+test('connectivity, network policies and DNS work in a dual-stack cluster', (t) =>
+  checkCluster(t, [4, 6]));
+test('connectivity, network policies and DNS work in an IPv6-only cluster', (t) =>
+  checkCluster(t, [6]));

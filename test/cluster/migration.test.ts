@@ -1,9 +1,9 @@
 /**
- * A cluster of Weave Net 2 with the original's router in its pods becomes one of this version, node
- * by node. Pods and their addresses stay; for how long they cannot reach each other is printed.
- * Needs the original's programs `weaver` and `weaveutil` in one folder.
+ * Tests migrating a Weave Net 2 cluster to this version node by node, and back. Pods must keep
+ * running and keep their addresses. The test prints how long traffic is interrupted. It requires
+ * the Weave Net 2 binaries `weaver` and `weaveutil` in the same directory.
  *
- *   pod a ── node-1: original, then ours ══ node-2: likewise, later ── pod b
+ *   pod a ── node-1 (migrated first) ══ node-2 (migrated second) ── pod b
  *
  * @tools busybox cni-plugins ethtool iptables kubernetes openssl
  */
@@ -26,17 +26,20 @@ const LIMIT_MS = 120_000;
 const MIGRATION_GUIDE = readFileSync(join(projectRoot, 'docs/migration.md'), 'utf8');
 const PREFIX = '/var/lib/weave/weave-net';
 const MANIFEST = manifestText('base/weave-net.yaml');
-/** As docs/migration.md says: pods are replaced when they are deleted. */
-const BY_HAND = MANIFEST.replace('type: RollingUpdate', 'type: OnDelete').replace(
+/** The manifest with the OnDelete update strategy, as docs/migration.md recommends. */
+const ON_DELETE_MANIFEST = MANIFEST.replace('type: RollingUpdate', 'type: OnDelete').replace(
   /^ *rollingUpdate:.*?maxUnavailable:[^\n]*\n/ms,
   '',
 );
 
-/** @param peers addresses of all nodes. */
-function originalDaemonSet(weaver: string, peers: readonly string[]): object {
+/**
+ * Returns a DaemonSet that runs the Weave Net 2 router.
+ * @param peers The addresses of all nodes.
+ */
+function legacyDaemonSet(weaver: string, peers: readonly string[]): object {
   const script = [
     'export PATH=/usr/sbin:/usr/bin:/sbin:/bin CHECKPOINT_DISABLE=1',
-    // It leaves a file there by which it knows that it ran before.
+    // Weave Net 2 writes a marker file to its working directory to detect restarts.
     'cd /run',
     `name=$(${weaver} --print-peer-name --host-root=/ --db-prefix=${PREFIX})`,
     `exec ${weaver} --name="$name" --nickname="$HOSTNAME" --port=6783 --no-fastdp --datapath= ` +
@@ -78,11 +81,11 @@ function originalDaemonSet(weaver: string, peers: readonly string[]): object {
   };
 }
 
-/** The plugin and its configuration, as the original's pod writes them. */
-function installOriginalPlugin(node: ClusterNode, weaveutil: string): void {
+/** Installs the CNI plugin and its configuration in the same way as the Weave Net 2 pod. */
+function installLegacyPlugin(node: ClusterNode, weaveutil: string): void {
   for (const name of ['weave-net', 'weave-ipam']) {
     const path = node.path(`/opt/cni/bin/${name}`);
-    // Ours are links, which the original replaces.
+    // This version installs symlinks. Remove them first so that the copy does not follow them.
     rmSync(path, { force: true });
     copyFileSync(weaveutil, path);
   }
@@ -114,34 +117,34 @@ async function addressesOf(cluster: Cluster): Promise<Map<string, string>> {
   });
 }
 
-test('a cluster of Weave Net 2 is replaced node by node', async (t) => {
+test('a Weave Net 2 cluster can be migrated node by node and rolled back', async (t) => {
   const programs = requirePrograms(t);
   const weaver = process.env[REAL_ROUTER_VARIABLE];
   if (programs === null || !requireTun(t)) return;
   const weaveutil = join(dirname(weaver ?? '/'), 'weaveutil');
   if (weaver === undefined || !existsSync(weaveutil)) {
-    t.skip(`needs the original's router in ${REAL_ROUTER_VARIABLE}, and weaveutil beside it`);
+    t.skip(`requires ${REAL_ROUTER_VARIABLE}, with weaveutil in the same directory`);
     return;
   }
   const lab = Lab.forTest(t);
   await lab.explain(t, async () => {
     const cluster = await Cluster.start(lab, programs, { nodes: 2 });
     const [first, second] = cluster.nodes as [ClusterNode, ClusterNode];
-    const original = originalDaemonSet(
+    const legacy = legacyDaemonSet(
       weaver,
       cluster.nodes.map(({ address }) => address),
     );
-    for (const node of cluster.nodes) installOriginalPlugin(node, weaveutil);
-    await cluster.apply([original, pod('a', first.name), pod('b', second.name)]);
-    // kubectl knows no rollout of pods that are replaced by hand.
+    for (const node of cluster.nodes) installLegacyPlugin(node, weaveutil);
+    await cluster.apply([legacy, pod('a', first.name), pod('b', second.name)]);
+    // `kubectl rollout status` does not support the OnDelete strategy, so wait for each pod.
     for (const node of cluster.nodes)
-      await waitFor('the original', LIMIT_MS, () => cluster.podOn(node));
+      await waitFor('Weave Net 2', LIMIT_MS, () => cluster.podOn(node));
     const before = await addressesOf(cluster);
     const [a = '', b = ''] = ['a', 'b'].map((name) => before.get(name));
     const ping = async (from: string, to: string): Promise<boolean> =>
       (await cluster.kubectl('exec', from, '--', 'ping', '-c', '1', '-W', '1', to)).code === 0;
     await waitFor('b from a', LIMIT_MS, () => ping('a', b));
-    // The original records its peers itself.
+    // Create the peer list that Weave Net 2 normally stores in its ConfigMap.
     const peers = await Promise.all(
       cluster.nodes.map(async (node) => {
         const { stdout } = await node.exec(['cat', '/sys/class/net/weave/address']);
@@ -168,8 +171,8 @@ test('a cluster of Weave Net 2 is replaced node by node', async (t) => {
       const { ms } = stream.longestPause(sinceMs);
       t.diagnostic(`${what} on ${node.name}: no answer for ${ms} ms`);
     };
-    assert.notEqual(BY_HAND, MANIFEST);
-    await cluster.apply(BY_HAND);
+    assert.notEqual(ON_DELETE_MANIFEST, MANIFEST);
+    await cluster.apply(ON_DELETE_MANIFEST);
     for (const node of cluster.nodes) await replace(node, 'this version');
     assert.deepEqual(await addressesOf(cluster), before);
     const router = await cluster.podOn(first);
@@ -185,14 +188,14 @@ test('a cluster of Weave Net 2 is replaced node by node', async (t) => {
       ...status,
     );
     assert.match(shares, /node-1.*\n.*node-2/s);
-    // From now on updates are as usual, and this one changes no pod.
+    // Switching back to rolling updates must not restart any pod.
     await cluster.apply(MANIFEST);
     assert.equal(await cluster.podOn(first), router);
 
-    // And back, as docs/migration.md says.
-    for (const node of cluster.nodes) installOriginalPlugin(node, weaveutil);
-    await cluster.apply([original]);
-    for (const node of cluster.nodes) await replace(node, 'the original');
+    // Roll back to Weave Net 2, following docs/migration.md.
+    for (const node of cluster.nodes) installLegacyPlugin(node, weaveutil);
+    await cluster.apply([legacy]);
+    for (const node of cluster.nodes) await replace(node, 'Weave Net 2');
     const [command = ''] = /nft '[^']+'/.exec(MIGRATION_GUIDE) ?? [];
     for (const node of cluster.nodes) {
       assert.equal((await node.exec(['sh', '-c', command])).code, 0, command);

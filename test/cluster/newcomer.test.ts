@@ -1,10 +1,10 @@
 /**
- * A newcomer never harms those who run: each setting of DaemonSet and chart is rolled out with a
- * wrong value in a running cluster, and taken back. Takes most of an hour;
- * `WRONG_SETTINGS=image,HOSTNAME` chooses some.
+ * Checks that a misconfigured router pod never disrupts a running cluster. Each DaemonSet and chart
+ * setting is rolled out with an invalid value and then reverted. A full run takes almost an hour;
+ * use `WRONG_SETTINGS=image,HOSTNAME` to select settings.
  *
  *   br0 ┬─ node-1
- *       ├─ node-2   the first that the controller chooses gets the newcomer
+ *       ├─ node-2   the controller chooses which node gets the new pod first
  *       └─ node-3
  *
  * @tools busybox cni-plugins iptables kubernetes openssl
@@ -32,15 +32,15 @@ let cluster: Cluster | null = null;
 after(() => lab?.close());
 
 function rollsOut(name: string, setting: Mistake): void {
-  test(`wrong: ${name}`, async (t) => {
+  test(`rolling out an invalid ${name} setting does not disrupt the cluster`, async (t) => {
     const programs = requirePrograms(t);
     if (programs === null || !requireTun(t)) return;
-    if (findProgram('helm') === null) return t.skip('needs the program helm');
+    if (findProgram('helm') === null) return t.skip('requires helm');
     lab ??= new Lab();
-    const ours = lab;
-    await ours.explain(t, async () => {
+    const activeLab = lab;
+    await activeLab.explain(t, async () => {
       if (cluster === null) {
-        cluster = await Cluster.start(ours, programs, { nodes: 3, smallDisks: true });
+        cluster = await Cluster.start(activeLab, programs, { nodes: 3, smallDisks: true });
         await cluster.helmOk('install', CHART, '--set', 'env.EXTRA_ARGS=--cipher=aes-256-gcm');
         await cluster.waitRollout();
       }
@@ -50,12 +50,14 @@ function rollsOut(name: string, setting: Mistake): void {
   });
 }
 
-// What a router can do without reaches all nodes, which takes minutes: all of it at once.
+// Non-fatal mistakes roll out to every node, which takes minutes, so test them in batches.
 const changes = new Map<string, (spec: PodSpec) => void>();
 const values = new Map<string, readonly string[]>();
 for (const name of chosen) {
   const setting = settingOf(name);
-  if (typeof setting === 'string') test(`wrong: ${name}`, (t) => t.skip(setting));
+  if (typeof setting === 'string')
+    test(`rolling out an invalid ${name} setting does not disrupt the cluster`, (t) =>
+      t.skip(setting));
   else if (!setting.rolls) rollsOut(name, setting);
   else if (setting.change) changes.set(name, setting.change);
   else values.set(name, setting.values ?? []);

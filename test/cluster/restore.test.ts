@@ -1,8 +1,9 @@
 /**
- * The store of a cluster is set back to a backup, and has grown beyond its old version before the
- * router sees it again. No version tells the router that it has missed something.
+ * Tests restoring etcd from a backup. The resource version passes its previous value before the
+ * router reconnects, so the router cannot detect the restore from version numbers.
  *
  *   control plane ── node-1: pods client and server
+ *
  *
  * @tools busybox cni-plugins iptables kubernetes openssl
  */
@@ -26,7 +27,7 @@ const policy = (name: string, ingress: readonly object[]): object => ({
   spec: { podSelector: {}, policyTypes: ['Ingress'], ingress },
 });
 
-test('a policy that the restored store does not have allows nothing', async (t) => {
+test('a network policy stops applying when etcd is restored from a backup that predates it', async (t) => {
   const programs = requirePrograms(t);
   if (programs === null || !requireTun(t)) return;
   const lab = new Lab();

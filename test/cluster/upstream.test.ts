@@ -1,8 +1,7 @@
 /**
- * Kubernetes' own tests of networks, on a cluster with our manifests: a selection of those that
- * every certified cluster passes, of those for network policies, and of those for both IP families.
- * They are in its program `e2e.test`, and need `agnhost` and CoreDNS, which are built statically as
- * one file each.
+ * Runs a selection of the upstream Kubernetes conformance, network policy and dual-stack tests on a
+ * cluster that uses the Weave Net manifests. Requires statically linked `e2e.test`, `agnhost` and
+ * CoreDNS binaries.
  *
  * @tools busybox cni-plugins iptables kubernetes openssl
  */
@@ -19,7 +18,7 @@ import { requireTun } from '../support/requirements.js';
 import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
 import { waitFor } from '../support/wait.js';
 
-/** All of them take an hour. */
+/** A subset of the network policy tests. The full set takes an hour. */
 const POLICIES = [
   'should support a .default-deny-ingress. policy',
   'should support a .default-deny-all. policy',
@@ -69,12 +68,12 @@ async function checkNetwork(t: TestContext, families: readonly Family[]): Promis
       await cluster.apply(manifestText('base/weave-net.yaml'));
       await cluster.waitRollout();
       await installDns(cluster, { program: coredns, folder: lab.folder });
-      // Mostly the API server runs on a node. From outside it reaches pods through one.
       const podIps = await waitFor('the address of a pod', 60_000, async () => {
         const [pod] = await cluster.pods('kube-system', 'k8s-app=kube-dns');
         return pod?.status.podIPs;
       });
-      // Mostly the API server runs on a node. From outside it reaches pods through one.
+      // The API server runs outside the nodes in this test, so it needs a route to the pods through
+      // a node.
       for (const [index, { ip }] of podIps.entries()) {
         const network = ip.includes(':') ? `${ip}/64` : '10.32.0.0/12';
         const gateway = cluster.nodes[0]?.addresses[index] ?? '';
@@ -87,7 +86,7 @@ async function checkNetwork(t: TestContext, families: readonly Family[]): Promis
           `--ginkgo.focus=Netpol.*${oneOf(POLICIES)}`,
           `--ginkgo.focus=sig-network.*${oneOf(CONFORMANCE)}.*\\[Conformance\\]`,
           `--ginkgo.focus=IPv6DualStack.*${oneOf(DUAL_STACK)}`,
-          // Many kernels lack it.
+          // Many kernels lack SCTP support.
           '--ginkgo.skip=SCTP',
         ],
         { timeoutMs: TIMEOUT_MS },
@@ -103,8 +102,9 @@ async function checkNetwork(t: TestContext, families: readonly Family[]): Promis
   }
 }
 
-test('the network passes the tests of Kubernetes', (t) => checkNetwork(t, [4, 6]));
-test('and with IPv6 only', async (t) => {
+test('a dual-stack cluster passes the upstream Kubernetes network tests', (t) =>
+  checkNetwork(t, [4, 6]));
+test('an IPv6-only cluster passes the upstream Kubernetes network tests', async (t) => {
   if (isThorough) await checkNetwork(t, [6]);
   else t.skip('needs --thorough');
 });

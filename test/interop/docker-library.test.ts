@@ -1,8 +1,10 @@
 /**
- * The tests of a client library, docker-py, through the Docker API proxy: those and only those fail
- * that also fail on the engine itself, e.g. because they need a registry. Takes some ten minutes.
- * Needs its sources (https://github.com/docker/docker-py) and the Python modules docker, pytest and
- * paramiko: `DOCKER_PY=FOLDER npm test -- interop --only docker-library`.
+ * Runs the docker-py integration tests through the Docker API proxy. A test may fail only if it
+ * also fails against the engine directly, for example because it needs a registry. A run takes
+ * about ten minutes.
+ *
+ * Requires the docker-py sources (https://github.com/docker/docker-py) and the Python modules
+ * docker, pytest and paramiko: `DOCKER_PY=DIRECTORY npm test -- interop --only docker-library`.
  *
  * @tools busybox docker iptables python3
  */
@@ -20,14 +22,14 @@ const sources = process.env['DOCKER_PY'] ?? '';
 const TIMEOUT_MS = 20 * 60_000;
 const ROUNDS = 5;
 const BUSYBOX = '/bin/busybox';
-/** The others need a swarm, or plugins of a registry. */
+/** The test files to run. The remaining files need a swarm or plugins from a registry. */
 const FILES = [
   ...['api_build', 'api_client', 'api_container', 'api_exec', 'api_healthcheck', 'api_image'],
   ...['api_network', 'api_volume', 'client', 'errors', 'models_containers', 'models_images'],
   ...['models_networks', 'models_volumes', 'regression'],
 ].map((name) => `tests/integration/${name}_test.py`);
 
-/** As far as the tests can tell, this is Alpine. */
+/** Imports a busybox image that stands in for the Alpine image used by the tests. */
 async function importImage(docker: DockerHost, folder: string): Promise<void> {
   const root = join(folder, 'alpine');
   for (const name of ['bin', 'etc', 'tmp', 'root', 'usr/bin', 'var/opt']) {
@@ -45,7 +47,7 @@ async function importImage(docker: DockerHost, folder: string): Promise<void> {
   for (const name of ['alpine', 'busybox']) await docker.ok('tag', 'alpine:3.10', name);
 }
 
-/** @returns the tests that failed. */
+/** Runs pytest against the given Docker address and returns the names of the failed tests. */
 async function failures(
   address: string,
   tests: readonly string[] = FILES,
@@ -58,29 +60,33 @@ async function failures(
   return [...stdout.matchAll(/^(?:FAILED|ERROR) (\S+)/gm)].map(([, name]) => name as string);
 }
 
-e2e('the tests of docker-py pass through the proxy', ['python3', 'tar'], async (lab, t) => {
-  if (sources === '') {
-    t.skip('needs DOCKER_PY, the folder with the sources of docker-py');
-    return;
-  }
-  await runOk(['python3', '-c', 'import docker, pytest, paramiko']);
-  const [host] = switchedHosts(lab, 1).hosts as [Host];
-  const body = async (docker: DockerHost): Promise<void> => {
-    await importImage(docker, host.folder);
-    const proxy = `unix://${join(host.folder, 'proxy.sock')}`;
-    const range = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
-    await host.startRouter({ args: [...range, ...docker.routerArgs, '--proxy', '-H', proxy] });
-    await waitFor('network weave', 20_000, async () => {
-      return (await docker.docker('network', 'inspect', 'weave')).code === 0;
-    });
-    const known = new Set(await failures(`unix://${docker.socket}`));
-    t.diagnostic(`${known.size} tests fail on the engine itself`);
-    let wrong: readonly string[] = (await failures(proxy)).filter((name) => !known.has(name));
-    // Some read what a container prints without waiting for it.
-    for (let round = 0; round < ROUNDS && wrong.length > 0; round++) {
-      wrong = await failures(proxy, wrong);
+e2e(
+  'the docker-py test suite passes through the Docker API proxy',
+  ['python3', 'tar'],
+  async (lab, t) => {
+    if (sources === '') {
+      t.skip('needs DOCKER_PY, the folder with the sources of docker-py');
+      return;
     }
-    assert.deepEqual(wrong, []);
-  };
-  await DockerHost.with(t, host, body, { hasBridge: true });
-});
+    await runOk(['python3', '-c', 'import docker, pytest, paramiko']);
+    const [host] = switchedHosts(lab, 1).hosts as [Host];
+    const body = async (docker: DockerHost): Promise<void> => {
+      await importImage(docker, host.folder);
+      const proxy = `unix://${join(host.folder, 'proxy.sock')}`;
+      const range = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
+      await host.startRouter({ args: [...range, ...docker.routerArgs, '--proxy', '-H', proxy] });
+      await waitFor('network weave', 20_000, async () => {
+        return (await docker.docker('network', 'inspect', 'weave')).code === 0;
+      });
+      const known = new Set(await failures(`unix://${docker.socket}`));
+      t.diagnostic(`${known.size} tests fail on the engine itself`);
+      let wrong: readonly string[] = (await failures(proxy)).filter((name) => !known.has(name));
+      // Retry failures, because some tests read container output without waiting for it.
+      for (let round = 0; round < ROUNDS && wrong.length > 0; round++) {
+        wrong = await failures(proxy, wrong);
+      }
+      assert.deepEqual(wrong, []);
+    };
+    await DockerHost.with(t, host, body, { hasBridge: true });
+  },
+);

@@ -1,9 +1,9 @@
 /**
- * An original among hosts that prefer IPv6, which its data path doesn't know. Needs a binary of the
- * original's `weaver`, see original.test.ts.
+ * Tests a legacy peer among v3 peers that prefer IPv6. The Weave Net 2 data path supports only
+ * IPv4. Requires the Weave Net 2 `weaver` binary; see original.test.ts.
  *
- *   w1 ── [h1 ours] ══ IPv6 ══ [h2 ours] ── w2
- *             └───── IPv4 ──── [h3 original] ── w3        all have addresses of both families
+ *   w1 ── [h1 v3] ══ IPv6 ══ [h2 v3] ── w2
+ *             └───── IPv4 ──── [h3 legacy] ── w3        all hosts are dual-stack
  *
  * @tools ethtool iptables
  */
@@ -25,7 +25,7 @@ const ANY_IPV6 = /2001:db8/;
 function interop(name: string, body: (lab: Lab, hosts: [Host, Host, Host]) => Promise<void>): void {
   e2e(name, ['ethtool', 'iptables'], async (lab, t) => {
     if (binary === '') {
-      t.skip(`needs ${REAL_ROUTER_VARIABLE}, the path of the original's weaver`);
+      t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
       return;
     }
     await body(lab, switchedHosts(lab, 3, { kinds, underlay: 'both' }).hosts as [Host, Host, Host]);
@@ -39,30 +39,34 @@ async function addressOf(host: Host, other: Host): Promise<string> {
   return (await host.waitEstablished(other)).Address;
 }
 
-interop('an original meets hosts with IPv6 links and calls none over IPv6', async (_lab, hosts) => {
-  const [h1, h2, h3] = hosts;
-  await h1.startRouter({ password: PASSWORD });
-  await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
-  await h1.waitEstablished(h2);
-  await h3.startRouter({ password: PASSWORD, peers: [ipv4Of(h1)] });
-  await waitFullMesh(hosts);
-  assert.match(await addressOf(h1, h2), ANY_IPV6);
-  assert.doesNotMatch(await addressOf(h2, h3), ANY_IPV6);
-  const workloads = hosts.map((host, i) =>
-    Workload.plug(host, `w${i}`, `10.40.0.${i + 1}/16`, 1376),
-  );
-  for (const from of workloads) {
-    for (const to of workloads) {
-      if (from !== to) await waitFor('answer', SETTLE_MS, () => from.reaches(to.address));
+interop(
+  'a legacy peer never dials IPv6 addresses in a mesh with IPv6 links',
+  async (_lab, hosts) => {
+    const [h1, h2, h3] = hosts;
+    await h1.startRouter({ password: PASSWORD });
+    await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
+    await h1.waitEstablished(h2);
+    await h3.startRouter({ password: PASSWORD, peers: [ipv4Of(h1)] });
+    await waitFullMesh(hosts);
+    assert.match(await addressOf(h1, h2), ANY_IPV6);
+    assert.doesNotMatch(await addressOf(h2, h3), ANY_IPV6);
+    const workloads = hosts.map((host, i) =>
+      Workload.plug(host, `w${i}`, `10.40.0.${i + 1}/16`, 1376),
+    );
+    for (const from of workloads) {
+      for (const to of workloads) {
+        if (from !== to) await waitFor('answer', SETTLE_MS, () => from.reaches(to.address));
+      }
     }
-  }
-  // The complete state is sent again after 30 s, and each address that it learns it calls at once.
-  const attempts = logOf(h3).match(/attempting connection/g)?.length ?? 0;
-  assert.ok(attempts > 0, logOf(h3));
-  assert.doesNotMatch(logOf(h3), ANY_IPV6);
-});
+    // The legacy peer dials every address that it learns, so its log shows whether it was sent an
+    // IPv6 address.
+    const attempts = logOf(h3).match(/attempting connection/g)?.length ?? 0;
+    assert.ok(attempts > 0, logOf(h3));
+    assert.doesNotMatch(logOf(h3), ANY_IPV6);
+  },
+);
 
-interop('an original whose name has both families is called over IPv4', async (_lab, hosts) => {
+interop('a legacy peer with a dual-stack hostname is dialled over IPv4', async (_lab, hosts) => {
   const [h1, , h3] = hosts;
   const folder = `/etc/netns/${h1.netns}`;
   mkdirSync(folder, { recursive: true });
@@ -77,11 +81,16 @@ interop('an original whose name has both families is called over IPv4', async (_
   assert.equal(logOf(h1).match(/code=original-over-ipv6/g)?.length, 1, 'not tried again');
 });
 
-interop('an original that calls over IPv6 is refused, with the reason', async (_lab, hosts) => {
-  const [h1, , h3] = hosts;
-  await h1.startRouter({ password: PASSWORD });
-  await h3.startRouter({ password: PASSWORD, peers: [`[${h1.address}]`] });
-  await waitFor('refusal', SETTLE_MS, async () =>
-    /Weave Net 2, which requires an IPv4 underlay/.test(await h1.weaveOk('status', 'connections')),
-  );
-});
+interop(
+  'a legacy peer that connects over IPv6 is refused with an explanation',
+  async (_lab, hosts) => {
+    const [h1, , h3] = hosts;
+    await h1.startRouter({ password: PASSWORD });
+    await h3.startRouter({ password: PASSWORD, peers: [`[${h1.address}]`] });
+    await waitFor('refusal', SETTLE_MS, async () =>
+      /Weave Net 2, which requires an IPv4 underlay/.test(
+        await h1.weaveOk('status', 'connections'),
+      ),
+    );
+  },
+);

@@ -1,6 +1,7 @@
 /**
- * Networks with an original router among them that are founded while everybody asks for addresses,
- * or formed apart and connected. Needs a binary, see ipam.test.ts. `IPAM_STARTS` repeats them.
+ * Tests IPAM in networks that include a legacy peer and either start up or merge while hosts are
+ * allocating addresses. Requires the Weave Net 2 binary; see ipam.test.ts. Set `IPAM_STARTS` to
+ * repeat each test.
  *
  * @tools ethtool iptables
  */
@@ -22,8 +23,8 @@ import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const STARTS = Number(process.env['IPAM_STARTS'] ?? 1);
-const ours = ownRouter;
-const theirs = realRouter(binary, { allocates: true });
+const v3 = ownRouter;
+const legacy = realRouter(binary, { allocates: true });
 const args = ['--ipalloc-range', '10.36.0.0/16'];
 const EACH = 50;
 
@@ -31,7 +32,7 @@ function interop(name: string, body: (lab: Lab) => Promise<void>): void {
   for (let round = 1; round <= STARTS; round++) {
     e2e(`${name}, round ${round}`, ['iptables', 'unshare'], async (lab, t) => {
       if (binary === '') {
-        t.skip(`needs ${REAL_ROUTER_VARIABLE}, the path of the original's weaver`);
+        t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
         return;
       }
       await body(lab);
@@ -51,11 +52,11 @@ const isOneRing = async (hosts: readonly Host[]): Promise<boolean> => {
 };
 
 for (const kinds of [
-  [theirs, ours, ours],
-  [ours, theirs, ours],
+  [legacy, v3, v3],
+  [v3, legacy, v3],
 ] as RouterKind[][]) {
-  const who = kinds.map((kind) => (kind === ours ? 'ours' : 'original')).join(', ');
-  interop(`${who}: start and ask for ${EACH} addresses each at once`, async (lab) => {
+  const who = kinds.map((kind) => (kind === v3 ? 'v3' : 'legacy')).join(', ');
+  interop(`peers that allocate during startup get unique addresses (${who})`, async (lab) => {
     const { hosts } = switchedHosts(lab, 3, { kinds });
     const [first] = hosts as [Host];
     for (const host of hosts) {
@@ -67,8 +68,8 @@ for (const kinds of [
   });
 }
 
-interop('a network of ours meets an original with a ring of its own, under load', async (lab) => {
-  const { hosts } = switchedHosts(lab, 3, { kinds: [ours, ours, theirs] });
+interop('a v3 network merges rings with a legacy peer while allocating addresses', async (lab) => {
+  const { hosts } = switchedHosts(lab, 3, { kinds: [v3, v3, legacy] });
   const [h1, h2, h3] = hosts as [Host, Host, Host];
   await h1.startRouter({ args });
   await h2.startRouter({ args, peers: [h1.address] });
@@ -89,9 +90,9 @@ interop('a network of ours meets an original with a ring of its own, under load'
   assertDistinct([...late, ...more]);
   const early = load.given.filter(({ askedMs }) => askedMs <= metMs).map(({ cidr }) => cidr);
   assertDistinct([...before.slice(0, 2), ...early, ...late]);
-  // The original has the lowest address, too, and can't tell by what.
-  const holder = h1.label === hosts.find((_, i) => before[i] === before[2])?.label ? h1 : h2;
+  // The legacy peer also allocated the lowest address. Only the v3 peer can report the duplicate.
+  const owner = h1.label === hosts.find((_, i) => before[i] === before[2])?.label ? h1 : h2;
   await waitFor('the duplicate', 60_000, async () =>
-    (await findings(holder)).some((finding) => finding.includes('is in use twice')),
+    (await findings(owner)).some((finding) => finding.includes('is in use twice')),
   );
 });

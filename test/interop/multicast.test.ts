@@ -1,10 +1,10 @@
 /**
- * Multicast between our routers and the original's, which sends every group to all hosts and knows
- * nothing of our lists. Workloads speak IGMPv2, whose listeners keep silent about a group when they
- * hear the report of another one.
+ * Tests multicast between v3 peers and a legacy peer, which floods every group to all hosts and
+ * does not track subscriptions. Workloads use IGMPv2, in which a listener suppresses its own report
+ * when it sees a report from another listener.
  *
  *   w1 ── [h1] ─┐
- *   …           ├── switch            h2 runs the original
+ *   …           ├── switch            h2 runs Weave Net 2
  *   w4 ── [h4] ─┘
  *
  * @tools ethtool iptables
@@ -22,8 +22,8 @@ import { holdFor, underLoad, waitFor } from '../support/wait.js';
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const GROUP = '239.1.2.3';
 const PORT = 5001;
-/** By then all of ours have told which groups they need. */
-const TOLD_MS = 20_000;
+/** Time for all v3 peers to announce their group subscriptions. */
+const ANNOUNCE_MS = 20_000;
 
 async function startAll(lab: Lab, apart: readonly number[] = []): Promise<Workload[]> {
   const kinds = [ownRouter, realRouter(binary), ownRouter, ownRouter];
@@ -44,7 +44,7 @@ async function startAll(lab: Lab, apart: readonly number[] = []): Promise<Worklo
   for (const other of others) {
     await waitFor(`answer of ${other.label}`, 30_000, () => first.reaches(other.address));
   }
-  await holdFor(TOLD_MS);
+  await holdFor(ANNOUNCE_MS);
   return workloads;
 }
 
@@ -53,7 +53,7 @@ const listen = (workload: Workload, seconds: number): Promise<Listened> =>
     ...[60_000 + seconds * 1_000, 'listen', GROUP, `${PORT}`, `${seconds * 1_000}`],
   );
 
-/** One after another sends, while the others listen for different times. */
+/** Has each workload send in turn while the others listen for different durations. */
 async function exchange(workloads: readonly Workload[]): Promise<void> {
   for (const sender of workloads) {
     const stream = sender.agent('stream', GROUP, `${PORT}`, '100', '100');
@@ -72,15 +72,15 @@ async function exchange(workloads: readonly Workload[]): Promise<void> {
 function interop(name: string, body: (lab: Lab) => Promise<void>): void {
   e2e(name, ['iptables'], async (lab, t) => {
     if (binary !== '') await body(lab);
-    else t.skip(`needs ${REAL_ROUTER_VARIABLE}, the path of the original's weaver`);
+    else t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
   });
 }
 
 interop(
-  'originals send and receive each group, and nobody silences a listener elsewhere',
+  'multicast flows between legacy and v3 peers without suppressing remote IGMP reports',
   async (lab) => exchange(await startAll(lab)),
 );
 
-interop('the original relays a group between ours', async (lab) =>
+interop('a legacy peer relays multicast between v3 peers', async (lab) =>
   exchange(await startAll(lab, [0, 2, 3])),
 );

@@ -1,10 +1,10 @@
 /**
- * Meshes of our routers and the original's. Needs a binary of the original's `weaver`:
+ * Tests meshes that mix v3 peers and legacy peers. Requires the Weave Net 2 `weaver` binary:
  *
  *   WEAVE_REAL_ROUTER=/path/to/weaver npm test -- interop
  *
  *   w1 ── [h1] ─┐
- *   w2 ── [h2] ─┼── switch            which host runs which router, and who sees whom, varies
+ *   w2 ── [h2] ─┼── switch            router versions and reachability vary by test
  *   w3 ── [h3] ─┘
  *
  * @tools ethtool iptables tcpdump
@@ -23,8 +23,8 @@ import type { GroupsResult } from '../support/traffic/udp-groups.js';
 import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
-const ours = ownRouter;
-const theirs = realRouter(binary);
+const v3 = ownRouter;
+const legacy = realRouter(binary);
 const TOOLS = ['ethtool', 'iptables', 'tcpdump'];
 const WORKLOAD_MTU = 1376;
 const MEBIBYTE = 1024 ** 2;
@@ -33,31 +33,36 @@ const SETTLE_MS = 20_000;
 function interop(name: string, body: (lab: Lab) => Promise<void>): void {
   e2e(name, TOOLS, async (lab, t) => {
     if (binary === '') {
-      t.skip(`needs ${REAL_ROUTER_VARIABLE}, the path of the original's weaver`);
+      t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
       return;
     }
     await body(lab);
   });
 }
 
-const kindName = (kind: RouterKind): string => (kind === ours ? 'ours' : 'original');
+const kindName = (kind: RouterKind): string => (kind === v3 ? 'v3' : 'legacy');
 
 interface Scenario {
   readonly password: string | null;
-  /** The newest version that ours offer. Below 3 they send what the original sends. */
+  /**
+   * The highest protocol version that v3 peers offer. Below 3, they send the same messages as Weave
+   * Net 2.
+   */
   readonly version: number;
-  /** Hosts that do not see each other. */
+  /** Indexes of two hosts that cannot reach each other directly. */
   readonly apart?: readonly [number, number];
 }
 
-/** The options of one scenario; only ours can be held at an older protocol version. */
+/**
+ * Returns a host's router options for the scenario. Only v3 routers can limit the protocol version.
+ */
 function optionsFor(host: Host, scenario: Scenario): RouterOptions {
   const { password, version } = scenario;
   const own = ['--max-protocol-version', `${version}`];
-  return { args: host.kind === ours ? own : [], ...(password === null ? {} : { password }) };
+  return { args: host.kind === v3 ? own : [], ...(password === null ? {} : { password }) };
 }
 
-/** Starts the routers; each dials all before it. */
+/** Starts the routers in order. Each router dials the reachable routers that started before it. */
 async function startAll(
   lab: Lab,
   kinds: readonly RouterKind[],
@@ -86,14 +91,17 @@ async function startAll(
   return { hosts, workloads };
 }
 
-/** Pings of all sizes, UDP sent in groups, and a stream with equal hashes, each way. */
+/**
+ * Asserts that pings of several sizes, batched UDP and a TCP stream arrive intact in both
+ * directions.
+ */
 async function assertCarries(a: Workload, b: Workload): Promise<void> {
   await waitFor(`answer of ${b.label} to ${a.label}`, SETTLE_MS, () => a.reaches(b.address));
   await waitFor(`answer of ${a.label} to ${b.label}`, SETTLE_MS, () => b.reaches(a.address));
   for (const [from, to] of [[a, b] as const, [b, a] as const]) {
     for (const payloadBytes of [56, WORKLOAD_MTU - 28, 4000]) {
       const result = await from.ping(to.address, { count: 5, payloadBytes });
-      // If an answer is late, ping sends another one.
+      // ping sends extra requests when a reply is late, so there may be more than five replies.
       assert.ok(result.received >= 5, `${payloadBytes} bytes: ${result.output}`);
       assert.doesNotMatch(result.output, /DUP/);
     }
@@ -113,9 +121,9 @@ async function assertCarries(a: Workload, b: Workload): Promise<void> {
 for (const password of [PASSWORD, null]) {
   for (const version of [3, 2, 1]) {
     const with_ = `${password === null ? 'no password' : 'password'}, protocol ${version}`;
-    for (const kinds of [[ours, theirs] as const, [theirs, ours] as const]) {
+    for (const kinds of [[v3, legacy] as const, [legacy, v3] as const]) {
       const who = `${kindName(kinds[1])} dials ${kindName(kinds[0])}`;
-      interop(`two hosts, ${who}, ${with_}`, async (lab) => {
+      interop(`traffic flows between two peers (${who}, ${with_})`, async (lab) => {
         const { hosts, workloads } = await startAll(lab, kinds, { password, version });
         const [h1, h2] = hosts as [Host, Host];
         for (const [host, other] of [[h1, h2] as const, [h2, h1] as const]) {
@@ -123,7 +131,7 @@ for (const password of [PASSWORD, null]) {
           assert.equal(connection.Attrs?.name, 'sleeve');
           assert.equal(connection.Attrs?.encrypted ?? false, password !== null);
         }
-        const own = await (h1.kind === ours ? h1 : h2).report();
+        const own = await (h1.kind === v3 ? h1 : h2).report();
         assert.equal(own.WeaveNet?.Connections[0]?.ProtocolVersion, Math.min(version, 2));
         await assertCarries(workloads[0] as Workload, workloads[1] as Workload);
         for (const host of hosts) assert.ok(host.router?.running());
@@ -133,14 +141,14 @@ for (const password of [PASSWORD, null]) {
 }
 
 const chains: readonly (readonly [string, readonly RouterKind[]])[] = [
-  ['the original relays between two of ours', [ours, theirs, ours]],
-  ['ours relays between two originals', [theirs, ours, theirs]],
-  ['the original is the far end behind ours', [ours, ours, theirs]],
-  ['ours is the far end behind an original', [theirs, theirs, ours]],
+  ['a legacy peer relays between two v3 peers', [v3, legacy, v3]],
+  ['a v3 peer relays between two legacy peers', [legacy, v3, legacy]],
+  ['a v3 peer relays between a v3 peer and a legacy peer', [v3, v3, legacy]],
+  ['a legacy peer relays between a legacy peer and a v3 peer', [legacy, legacy, v3]],
 ];
 for (const [name, kinds] of chains) {
   for (const [password, version] of [[PASSWORD, 3] as const, [null, 1] as const]) {
-    interop(`chain: ${name}, ${password === null ? 'clear' : 'password'}`, async (lab) => {
+    interop(`${name} (${password === null ? 'unencrypted' : 'encrypted'})`, async (lab) => {
       const scenario = { password, version, apart: [0, 2] as const };
       const { hosts, workloads } = await startAll(lab, kinds, scenario);
       const [w1, w2, w3] = workloads as [Workload, Workload, Workload];
@@ -151,7 +159,7 @@ for (const [name, kinds] of chains) {
   }
 }
 
-/** Streams of many flows both ways at once. */
+/** Asserts that several concurrent TCP streams in both directions arrive intact. */
 async function assertCarriesFlows(a: Workload, b: Workload): Promise<void> {
   const streams = Array.from({ length: 6 }, async (_, index) => {
     const [from, to] = index % 2 === 0 ? [a, b] : [b, a];
@@ -164,19 +172,19 @@ async function assertCarriesFlows(a: Workload, b: Workload): Promise<void> {
 
 for (const password of [PASSWORD, null]) {
   for (const kinds of [
-    [ours, theirs],
-    [ours, theirs, ours],
+    [v3, legacy],
+    [v3, legacy, v3],
   ] as const) {
     const names = kinds.map(kindName).join(', ');
-    const with_ = password === null ? 'clear' : 'password';
-    interop(`many flows at once: ${names}, ${with_}`, async (lab) => {
+    const with_ = password === null ? 'unencrypted' : 'encrypted';
+    interop(`concurrent TCP streams arrive intact (${names}, ${with_})`, async (lab) => {
       const apart = kinds.length === 3 ? { apart: [0, 2] as const } : {};
       const scenario = { password, version: 3, ...apart };
       const { hosts, workloads } = await startAll(lab, kinds, scenario);
       const [first, last] = [workloads[0] as Workload, workloads.at(-1) as Workload];
       await assertCarries(first, last);
       await assertCarriesFlows(first, last);
-      for (const host of hosts.filter(({ kind }) => kind === ours)) {
+      for (const host of hosts.filter(({ kind }) => kind === v3)) {
         const { Drops } = await dataPlaneOf(host);
         assert.deepEqual([Drops['forged'], Drops['replayed']], [0, 0]);
       }
@@ -185,11 +193,11 @@ for (const password of [PASSWORD, null]) {
 }
 
 async function checkBroadcasts(lab: Lab, password: string | null): Promise<void> {
-  const kinds = [ours, theirs, ours];
+  const kinds = [v3, legacy, v3];
   const { hosts, workloads } = await startAll(lab, kinds, { password, version: 3 });
   await waitFullMesh(hosts);
   const [h1, , h3] = hosts as [Host, Host, Host];
-  // Without encryption ours use the kernel between each other, beside the original.
+  // Without encryption, the v3 peers use fastdp between themselves and sleeve to the legacy peer.
   if (password === null)
     await Promise.all([h1.waitOverlay(h3, 'fastdp'), h3.waitOverlay(h1, 'fastdp')]);
   const [w1, w2, w3] = workloads as [Workload, Workload, Workload];
@@ -211,16 +219,16 @@ async function checkBroadcasts(lab: Lab, password: string | null): Promise<void>
   }
 }
 
-interop('full mesh of three: each broadcast arrives exactly once', (lab) =>
+interop('each broadcast arrives exactly once in an encrypted mixed-version mesh', (lab) =>
   checkBroadcasts(lab, PASSWORD),
 );
 
-interop('full mesh of three in the clear: each broadcast arrives exactly once', (lab) =>
+interop('each broadcast arrives exactly once in an unencrypted mixed-version mesh', (lab) =>
   checkBroadcasts(lab, null),
 );
 
-interop('an original router is measured by what it answers anyway', async (lab) => {
-  const { hosts } = await startAll(lab, [theirs, ours], { password: PASSWORD, version: 3 });
+interop('RTT and loss to a legacy peer are measured using its control replies', async (lab) => {
+  const { hosts } = await startAll(lab, [legacy, v3], { password: PASSWORD, version: 3 });
   const h2 = hosts[1] as Host;
   const measured = await waitFor('measurement', SETTLE_MS, async () => {
     const roundTrip = (await h2.report()).WeaveNet?.Connections[0]?.RoundTrip;
@@ -232,8 +240,8 @@ interop('an original router is measured by what it answers anyway', async (lab) 
   assert.match(await h2.weaveOk('ping', 'host1', '--sweep'), /All packet sizes/);
 });
 
-interop('trusted subnets: the data path goes in the clear', async (lab) => {
-  const { hosts } = switchedHosts(lab, 2, { kinds: [theirs, ours] });
+interop('traffic to a legacy peer in a trusted subnet is unencrypted', async (lab) => {
+  const { hosts } = switchedHosts(lab, 2, { kinds: [legacy, v3] });
   const [h1, h2] = hosts as [Host, Host];
   const trusting = { password: PASSWORD, args: ['--trusted-subnets', '198.51.100.0/24'] };
   await h1.startRouter(trusting);
@@ -247,26 +255,29 @@ interop('trusted subnets: the data path goes in the clear', async (lab) => {
   await assertCarries(workloads[0] as Workload, workloads[1] as Workload);
 });
 
-/** As a secret of Kubernetes may be that was made from a file. */
-const UNUSUAL = ` "schlüssel" $x 密码 ${'x'.repeat(10_000)}\n`;
+/**
+ * A long password with quotes, non-ASCII characters and a trailing newline, as found in Kubernetes
+ * Secrets created from a file.
+ */
+const UNUSUAL_PASSWORD = ` "schlüssel" $x 密码 ${'x'.repeat(10_000)}\n`;
 
-for (const kinds of [[ours, theirs] as const, [theirs, ours] as const]) {
-  interop(`${kindName(kinds[1])} calls with a wrong password, then the right one`, async (lab) => {
+for (const kinds of [[v3, legacy] as const, [legacy, v3] as const]) {
+  interop(`a ${kindName(kinds[1])} peer connects only with the exact password`, async (lab) => {
     const { hosts } = switchedHosts(lab, 2, { kinds });
     const [h1, h2] = hosts as [Host, Host];
-    await h1.startRouter({ password: UNUSUAL });
-    await h2.startRouter({ password: UNUSUAL.trim(), peers: [h1.address] });
+    await h1.startRouter({ password: UNUSUAL_PASSWORD });
+    await h2.startRouter({ password: UNUSUAL_PASSWORD.trim(), peers: [h1.address] });
     await waitFor('reason', SETTLE_MS, async () =>
       (await h2.connections()).some(({ Info }) => Info.includes('Unable to decrypt TCP msg')),
     );
     await h2.stopRouter();
-    await h2.startRouter({ password: UNUSUAL, peers: [h1.address] });
+    await h2.startRouter({ password: UNUSUAL_PASSWORD, peers: [h1.address] });
     await h1.waitEstablished(h2);
   });
 }
 
-interop('--min-protocol-version 3 refuses the original, and both say why', async (lab) => {
-  const { hosts } = switchedHosts(lab, 2, { kinds: [theirs, ours] });
+interop('--min-protocol-version 3 refuses a legacy peer and reports the reason', async (lab) => {
+  const { hosts } = switchedHosts(lab, 2, { kinds: [legacy, v3] });
   const [h1, h2] = hosts as [Host, Host];
   await h1.startRouter({ password: PASSWORD });
   const args = ['--min-protocol-version', '3'];
@@ -276,54 +287,63 @@ interop('--min-protocol-version 3 refuses the original, and both say why', async
   );
 });
 
-interop('either end is killed and comes back', async (lab) => {
-  const scenario = { password: PASSWORD, version: 3 };
-  const { hosts, workloads } = await startAll(lab, [theirs, ours], scenario);
-  const [h1, h2] = hosts as [Host, Host];
-  const [w1, w2] = workloads as [Workload, Workload];
-  await waitFor('first answer', SETTLE_MS, () => w1.reaches(w2.address));
-  for (const [killed, peers] of [[h2, [h1.address]] as const, [h1, [h2.address]] as const]) {
-    await killed.stopRouter('SIGKILL');
-    await killed.startRouter({ password: PASSWORD, peers });
-    await waitFor('answer after the restart', SETTLE_MS, () => w1.reaches(w2.address));
-  }
-});
+interop(
+  'traffic resumes after either the legacy or the v3 peer is killed and restarted',
+  async (lab) => {
+    const scenario = { password: PASSWORD, version: 3 };
+    const { hosts, workloads } = await startAll(lab, [legacy, v3], scenario);
+    const [h1, h2] = hosts as [Host, Host];
+    const [w1, w2] = workloads as [Workload, Workload];
+    await waitFor('first answer', SETTLE_MS, () => w1.reaches(w2.address));
+    for (const [killed, peers] of [[h2, [h1.address]] as const, [h1, [h2.address]] as const]) {
+      await killed.stopRouter('SIGKILL');
+      await killed.startRouter({ password: PASSWORD, peers });
+      await waitFor('answer after the restart', SETTLE_MS, () => w1.reaches(w2.address));
+    }
+  },
+);
 
-interop('a new password disconnects an original until it is started with that one', async (lab) => {
-  const { hosts } = switchedHosts(lab, 2, { kinds: [ours, theirs] });
-  const [h1, h2] = hosts as [Host, Host];
-  const file = join(h1.folder, 'password');
-  writeFileSync(file, `${PASSWORD}\n`, { mode: 0o600 });
-  await h1.startRouter({ args: ['--password-file', file] });
-  await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
-  await h1.waitEstablished(h2);
-  await h1.weaveOk('password', 'rotate', '--yes');
-  await waitFor('the original to be refused', SETTLE_MS, async () =>
-    (await h1.connections()).every(({ State }) => State !== 'established'),
-  );
-  const password = readFileSync(file, 'utf8').trimEnd();
-  await h2.stopRouter();
-  await h2.startRouter({ password, peers: [h1.address] });
-  await h1.waitEstablished(h2);
-});
+interop(
+  'password rotation disconnects a legacy peer until it restarts with the new password',
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2, { kinds: [v3, legacy] });
+    const [h1, h2] = hosts as [Host, Host];
+    const file = join(h1.folder, 'password');
+    writeFileSync(file, `${PASSWORD}\n`, { mode: 0o600 });
+    await h1.startRouter({ args: ['--password-file', file] });
+    await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
+    await h1.waitEstablished(h2);
+    await h1.weaveOk('password', 'rotate', '--yes');
+    await waitFor('the legacy peer to be refused', SETTLE_MS, async () =>
+      (await h1.connections()).every(({ State }) => State !== 'established'),
+    );
+    const password = readFileSync(file, 'utf8').trimEnd();
+    await h2.stopRouter();
+    await h2.startRouter({ password, peers: [h1.address] });
+    await h1.waitEstablished(h2);
+  },
+);
 
-interop('the original takes the place of ours, host by host, in the clear', async (lab) => {
-  const replaced = new Set<string>();
-  const current = (host: Host): RouterKind => (replaced.has(host.name) ? theirs : ours);
-  const kind: RouterKind = {
-    argv: (host, options) => current(host).argv(host, options),
-    env: (host, options) => current(host).env(host, options),
-  };
-  const scenario = { password: null, version: 3 };
-  const { hosts, workloads } = await startAll(lab, [kind, kind], scenario);
-  const [h1, h2] = hosts as [Host, Host];
-  const [w1, w2] = workloads as [Workload, Workload];
-  await Promise.all([h1.waitOverlay(h2, 'fastdp'), h2.waitOverlay(h1, 'fastdp')]);
-  for (const [host, other] of [[h1, h2] as const, [h2, h1] as const]) {
-    await host.stopRouter();
-    replaced.add(host.name);
-    await host.startRouter({ peers: [other.address] });
-    await Promise.all([host.waitEstablished(other), other.waitEstablished(host)]);
-    await assertCarries(w1, w2);
-  }
-});
+interop(
+  'an unencrypted network can be rolled back to Weave Net 2 one host at a time',
+  async (lab) => {
+    const replaced = new Set<string>();
+    const current = (host: Host): RouterKind => (replaced.has(host.name) ? legacy : v3);
+    const kind: RouterKind = {
+      argv: (host, options) => current(host).argv(host, options),
+      env: (host, options) => current(host).env(host, options),
+    };
+    const scenario = { password: null, version: 3 };
+    const { hosts, workloads } = await startAll(lab, [kind, kind], scenario);
+    const [h1, h2] = hosts as [Host, Host];
+    const [w1, w2] = workloads as [Workload, Workload];
+    await Promise.all([h1.waitOverlay(h2, 'fastdp'), h2.waitOverlay(h1, 'fastdp')]);
+    for (const [host, other] of [[h1, h2] as const, [h2, h1] as const]) {
+      await host.stopRouter();
+      replaced.add(host.name);
+      await host.startRouter({ peers: [other.address] });
+      await Promise.all([host.waitEstablished(other), other.waitEstablished(host)]);
+      await assertCarries(w1, w2);
+    }
+  },
+);

@@ -1,5 +1,6 @@
 /**
- * A path between two hosts of ours breaks, and only originals relay: support/broken-paths.ts.
+ * Runs the scenarios in support/broken-paths.ts, in which the path between two v3 peers fails, with
+ * legacy peers as the only relays.
  *
  * @tools ethtool iptables
  */
@@ -12,5 +13,7 @@ import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js'
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const prepare = (lab: Lab) => prepareHosts(lab, realRouter(binary));
 
-if (binary === '') test('paths', (t) => t.skip(`needs ${REAL_ROUTER_VARIABLE}`));
-else e2eOnOneStage('a path breaks beside originals', prepare, BROKEN_PATHS);
+if (binary === '')
+  test('traffic fails over to a legacy relay when the direct path breaks', (t) =>
+    t.skip(`needs ${REAL_ROUTER_VARIABLE}`));
+else e2eOnOneStage('path failures with legacy peers as relays', prepare, BROKEN_PATHS);

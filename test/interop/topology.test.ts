@@ -1,8 +1,9 @@
 /**
- * Two hosts of ours know each other's keys, and only an original is left between them. One starts again,
- * and overtakes the entry of its last run, which the original repeats.
+ * Tests topology gossip between two v3 peers that know each other's keys and are connected only
+ * through a legacy peer. After one of them restarts, its new topology entry must supersede the old
+ * entry that the legacy peer keeps gossiping.
  *
- *   [h1] ── [h2: original] ── [h3]
+ *   [h1] ── [h2: legacy] ── [h3]
  *
  * @tools ethtool iptables
  */
@@ -14,26 +15,30 @@ import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 
-e2e('news of a host behind an original arrive after its restart', ['iptables'], async (lab, t) => {
-  if (binary === '') {
-    t.skip(`needs ${REAL_ROUTER_VARIABLE}, the path of the original's weaver`);
-    return;
-  }
-  const kinds = [ownRouter, realRouter(binary), ownRouter];
-  const [h1, h2, h3] = switchedHosts(lab, 3, { kinds }).hosts as [Host, Host, Host];
-  await startMesh([h1, h2, h3], { password: PASSWORD });
-  h1.block(h3);
-  h3.block(h1);
-  await h3.stopRouter();
-  await h3.startRouter({ password: PASSWORD, peers: [h2.address] });
-  await h3.waitEstablished(h2);
-  const entryAt = async (host: Host): Promise<unknown> => {
-    const { Router } = await host.report();
-    const entry = Router.Peers?.find(({ NickName }) => NickName === 'host3');
-    return { uid: entry?.UID, version: entry?.Version };
-  };
-  await waitFor('the present entry', 60_000, async () => {
-    const [here, there] = await Promise.all([entryAt(h1), entryAt(h3)]);
-    return JSON.stringify(here) === JSON.stringify(there);
-  });
-});
+e2e(
+  "a restarted peer's new topology entry propagates through a legacy peer",
+  ['iptables'],
+  async (lab, t) => {
+    if (binary === '') {
+      t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
+      return;
+    }
+    const kinds = [ownRouter, realRouter(binary), ownRouter];
+    const [h1, h2, h3] = switchedHosts(lab, 3, { kinds }).hosts as [Host, Host, Host];
+    await startMesh([h1, h2, h3], { password: PASSWORD });
+    h1.block(h3);
+    h3.block(h1);
+    await h3.stopRouter();
+    await h3.startRouter({ password: PASSWORD, peers: [h2.address] });
+    await h3.waitEstablished(h2);
+    const entryAt = async (host: Host): Promise<unknown> => {
+      const { Router } = await host.report();
+      const entry = Router.Peers?.find(({ NickName }) => NickName === 'host3');
+      return { uid: entry?.UID, version: entry?.Version };
+    };
+    await waitFor('the present entry', 60_000, async () => {
+      const [here, there] = await Promise.all([entryAt(h1), entryAt(h3)]);
+      return JSON.stringify(here) === JSON.stringify(there);
+    });
+  },
+);

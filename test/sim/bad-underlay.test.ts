@@ -1,6 +1,6 @@
 /**
- * Two hosts and the faults of real networks between them. What the routers say must be true, and
- * what still works must not be given up.
+ * Simulates two hosts on a faulty underlay. The routers must report accurate statistics and keep
+ * any connection that still works.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -13,10 +13,10 @@ import { TwoHosts } from './world/two-hosts.js';
 
 const SECOND = 1_000;
 
-const WAYS = { 'in the kernel': true, 'through the routers': false };
+const DATA_PATHS = { fastdp: true, sleeve: false };
 
-for (const [way, inKernel] of Object.entries(WAYS)) {
-  test(`a path that becomes narrower interrupts large packets for a moment, ${way}`, (t) => {
+for (const [way, inKernel] of Object.entries(DATA_PATHS)) {
+  test(`large packets resume within 3 s after the path MTU shrinks (${way})`, (t) => {
     const silences: number[] = [];
     forSeeds(1, 8, (random) => {
       const hosts = new TwoHosts(random, inKernel);
@@ -33,18 +33,18 @@ for (const [way, inKernel] of Object.entries(WAYS)) {
   });
 }
 
-test('a host behind address translation is reached although its port changes', () => {
+test('a host behind NAT stays reachable when its mapped port changes', () => {
   forSeeds(1, 3, (random) => {
     const hosts = new TwoHosts(random, false);
     const address = hosts.b.node.ip;
     hosts.underlay.translate(address);
     hosts.stream(15 * SECOND);
-    // Longer than the translation remembers a port: heartbeats keep it.
+    // Stay idle for longer than the NAT timeout. Heartbeats must keep the mapping alive.
     hosts.network.run(60 * SECOND);
     assert.equal(hosts.stream(SECOND), 0);
     hosts.stream(random.below(10 * SECOND));
     hosts.underlay.translate(address);
-    // The next probe tells, and not the next heartbeat.
+    // The next probe must reveal the new port, without waiting for a heartbeat.
     const silentMs = hosts.stream(15 * SECOND);
     assert.ok(silentMs <= 2_100, `${silentMs} ms`);
   });
@@ -52,17 +52,17 @@ test('a host behind address translation is reached although its port changes', (
 
 interface Fault {
   readonly begin: (hosts: TwoHosts) => void;
-  /** One way, from the start on. */
+  /** One-way delay, applied from the start of the test. */
   readonly delayMs?: number;
-  /** Shares of probes that get no answer. */
+  /** Minimum and maximum expected fraction of lost probes. */
   readonly lost: readonly [number, number];
-  /** It fails for so long that frames should take another way, if there were one. */
+  /** Whether the outages are long enough for the routers to declare the path down. */
   readonly isDead?: boolean;
 }
 
-function turnDown(hosts: TwoHosts, isDown: boolean): void {
+function flapLink(hosts: TwoHosts, isDown: boolean): void {
   hosts.setDown(isDown);
-  hosts.network.events.after(2 * SECOND, () => turnDown(hosts, !isDown));
+  hosts.network.events.after(2 * SECOND, () => flapLink(hosts, !isDown));
 }
 
 const FAULTS: Readonly<Record<string, Fault>> = {
@@ -85,33 +85,33 @@ const FAULTS: Readonly<Record<string, Fault>> = {
     },
     lost: [0.15, 0.45],
   },
-  'datagrams that arrive twice and late': {
+  'duplicated and reordered datagrams': {
     begin: ({ underlay }) => {
       [underlay.duplicates, underlay.late] = [0.3, 0.3];
     },
     lost: [0, 0],
   },
-  'bit errors that no checksum finds': {
+  'undetected bit errors': {
     begin: ({ underlay }) => {
       underlay.bitErrors = 0.1;
     },
     lost: [0, 0.35],
   },
-  'a queue that holds everything for a second': {
+  'a one-second queueing delay': {
     begin: () => {},
     delayMs: SECOND,
     lost: [0, 0],
   },
-  'a link that is down every other two seconds': {
-    begin: (hosts) => turnDown(hosts, true),
+  'a link that flaps every two seconds': {
+    begin: (hosts) => flapLink(hosts, true),
     lost: [0.4, 0.6],
     isDead: true,
   },
 };
 
 for (const [name, { begin, delayMs = 0.1, lost, isDead }] of Object.entries(FAULTS)) {
-  for (const [way, inKernel] of Object.entries(WAYS)) {
-    test(`${name}: the connection stays as it is, and its figures are true, ${way}`, () => {
+  for (const [way, inKernel] of Object.entries(DATA_PATHS)) {
+    test(`the connection survives ${name} and reports accurate statistics (${way})`, () => {
       forSeeds(1, 1, (random) => {
         const hosts = new TwoHosts(random, inKernel, delayMs);
         const states = (): unknown =>
@@ -121,13 +121,14 @@ for (const [name, { begin, delayMs = 0.1, lost, isDead }] of Object.entries(FAUL
         for (let second = 0; second < 5 * 60; second++) {
           const silentMs = hosts.stream(SECOND);
           if (isDead !== true) assert.deepEqual(states(), before, `after ${second} s`);
-          // Frames pass whenever the link is up, whatever the routers think of it.
+          // Frames must get through whenever the link is up, regardless of the connection state.
           else if (second % 4 === 3) assert.ok(silentMs < 100, `${silentMs} ms after ${second} s`);
         }
-        // Without frames of its own, a data plane hardly measures.
+        // With fastdp, the userspace data plane carries no frames and so sends too few probes to
+        // check.
         if (inKernel) return;
-        const { way: figures } = hosts;
-        const { probes = 0, lost: count = 0, roundTripMs } = figures ?? {};
+        const { way: stats } = hosts;
+        const { probes = 0, lost: count = 0, roundTripMs } = stats ?? {};
         const share = count / probes;
         assert.ok(share >= lost[0] && share <= lost[1], `${count} of ${probes} lost`);
         const leastMs = 2 * delayMs;
@@ -137,7 +138,7 @@ for (const [name, { begin, delayMs = 0.1, lost, isDead }] of Object.entries(FAUL
   }
 }
 
-test('an idle link outlasts pauses of seconds, and is given up if it stays silent', () => {
+test('an idle connection survives short outages but is dropped after prolonged silence', () => {
   forSeeds(1, 1, (random) => {
     const hosts = new TwoHosts(random, false);
     const states = () => hosts.connections().map((connection) => connection?.state);
@@ -154,8 +155,8 @@ test('an idle link outlasts pauses of seconds, and is given up if it stays silen
   });
 });
 
-test('datagrams stop arriving as a stream begins: the path is left within two seconds', () => {
-  // The receiver hasn't seen a stream whose end it could notice.
+test('a path is marked down within 2 s if it fails just as a stream starts', () => {
+  // With the shorter durations, the receiver has seen too little traffic to notice that it stopped.
   for (const flowedMs of [0, 200, 400, 600, 2 * SECOND]) {
     forSeeds(1, 1, (random) => {
       const hosts = new TwoHosts(random, false);
@@ -172,7 +173,7 @@ test('datagrams stop arriving as a stream begins: the path is left within two se
   }
 });
 
-test('loss is forgotten within a quarter of an hour, also without frames', () => {
+test('loss statistics reset within 16 minutes on an idle connection', () => {
   forSeeds(1, 1, (random) => {
     const hosts = new TwoHosts(random, false);
     hosts.underlay.loss = 0.3;
@@ -184,7 +185,7 @@ test('loss is forgotten within a quarter of an hour, also without frames', () =>
   });
 });
 
-test('thirty hosts that start at once behind a slow link all get their connection', () => {
+test('thirty hosts that start simultaneously behind a slow link all connect', () => {
   forSeeds(1, 1, (random) => {
     const latency = { minLatencyMs: 1, maxLatencyMs: 10, blockProbability: 0, cutsWrites: false };
     const network = new SimNetwork(random, latency);

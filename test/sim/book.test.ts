@@ -1,6 +1,7 @@
 /**
- * Random histories of pages: hosts write, restart, are parted, and lose a fifth of all packets,
- * while a member speaks for others. In the end all books are equal.
+ * Tests record store replication with random event sequences. Hosts publish records, restart, are
+ * partitioned and lose 20% of their packets, while a malicious member forges records. All record
+ * stores must eventually be identical.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -14,52 +15,52 @@ import type { SimNode } from './world/sim-node.js';
 import { Thief } from './world/thief.js';
 
 const MINUTE = 60_000;
-const SUBJECTS = [1, 77] as const;
+const RECORD_TYPES = [1, 77] as const;
 
-test('whatever happens, all have the same pages in the end, each by its author', () => {
+test('record stores converge on authentic records despite restarts, partitions and forgery', () => {
   forSeeds(8600, searchSize(8, 100), (random) => {
     const network = new SimNetwork(random, { blockProbability: 0 });
-    /** By host: what it has said last, by place. */
-    const said = new Map<PeerName, Map<string, string>>();
-    const heard = new Map<PeerName, Map<PeerName, readonly string[]>>();
+    /** The latest content that each host published, keyed by record type and number. */
+    const published = new Map<PeerName, Map<string, string>>();
+    const received = new Map<PeerName, Map<PeerName, readonly string[]>>();
     const start = (name: PeerName): SimNode => {
-      said.set(name, new Map());
-      const pages = new Map<PeerName, readonly string[]>();
-      heard.set(name, pages);
+      published.set(name, new Map());
+      const records = new Map<PeerName, readonly string[]>();
+      received.set(name, records);
       const node = network.addNode({ name, channels: [] });
-      node.mesh.book.follow(SUBJECTS[0], {
+      node.mesh.book.follow(RECORD_TYPES[0], {
         decode: fromUtf8,
-        onPages: (author, texts) => void pages.set(author, texts),
+        onPages: (author, texts) => void records.set(author, texts),
       });
       return node;
     };
     const nodes = Array.from({ length: 6 }, (_, i) => start((i + 1) as PeerName));
-    const thief = new Thief(network, 9 as PeerName);
-    for (const node of [...nodes.slice(1), thief.node]) node.connect([nodes[0] as SimNode]);
+    const attacker = new Thief(network, 9 as PeerName);
+    for (const node of [...nodes.slice(1), attacker.node]) node.connect([nodes[0] as SimNode]);
     network.run(MINUTE);
     for (let step = 0; step < 60; step++) {
       network.loss = random.pick([0, 0.2]);
       const at = random.below(nodes.length);
       const node = nodes[at] as SimNode;
-      const luck = random.float();
-      if (luck < 0.6) {
-        const [subject, number] = [random.pick(SUBJECTS), random.below(3)];
+      const roll = random.float();
+      if (roll < 0.6) {
+        const [subject, number] = [random.pick(RECORD_TYPES), random.below(3)];
         const text = random.chance(0.2) ? '' : `${node.name} ${step}`;
         node.input(() => node.mesh.book.write(subject, number, utf8(text)));
-        said.get(node.name)?.set(`${subject} ${number}`, text);
-      } else if (luck < 0.8) thief.speakFor(node.name);
-      else if (luck < 0.87) {
+        published.get(node.name)?.set(`${subject} ${number}`, text);
+      } else if (roll < 0.8) attacker.speakFor(node.name);
+      else if (roll < 0.87) {
         node.kill();
         const again = start(node.name);
         again.connect(nodes.filter((other) => other !== node));
         nodes[at] = again;
-      } else if (luck < 0.94) network.partition(nodes.slice(0, 3), nodes.slice(3));
+      } else if (roll < 0.94) network.partition(nodes.slice(0, 3), nodes.slice(3));
       else network.heal();
       network.run(random.below(20_000));
     }
     network.loss = 0;
     network.heal();
-    thief.node.kill();
+    attacker.node.kill();
     converge(network, nodes, 10 * MINUTE);
     const digestsOf = ({ mesh }: SimNode) =>
       [...mesh.book.parts.digests()].sort(([a], [b]) => a - b);
@@ -70,9 +71,9 @@ test('whatever happens, all have the same pages in the end, each by its author',
     for (const { name } of nodes) {
       for (const author of nodes.map((node) => node.name)) {
         if (author === name) continue;
-        const own = [...(said.get(author) ?? [])];
+        const own = [...(published.get(author) ?? [])];
         const wanted = own.filter(([place, text]) => place.startsWith('1 ') && text !== '');
-        const texts = [...(heard.get(name)?.get(author) ?? [])];
+        const texts = [...(received.get(name)?.get(author) ?? [])];
         assert.deepEqual(texts.sort(), wanted.map(([, text]) => text).sort());
       }
     }

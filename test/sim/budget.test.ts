@@ -1,4 +1,7 @@
-/** What a host may send because of the others. `npm run bench -- scale` shows more, and larger. */
+/**
+ * Checks that control traffic per host stays within a budget. `npm run bench -- scale` gives more
+ * detail for larger meshes.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
@@ -8,16 +11,16 @@ import type { SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
 /**
- * Kilobytes per host: in an idle minute, and because of one host more. Half of the latter are
- * signatures, as each host hears of a change from several neighbours.
+ * Budgets in kilobytes per host, for one idle minute and for one host joining. Signatures make up
+ * half of the join traffic, because each host receives a change from several neighbours.
  */
 const BUDGETS = [
   { hosts: 30, idle: 1.5, newcomer: 35 },
-  // Not everybody has a connection with all any more.
+  // At this size, the mesh is no longer fully connected.
   { hosts: 100, idle: 1.5, newcomer: 6 },
 ] as const;
 
-/** Kilobytes per host. */
+/** Runs `act` and returns the average number of kilobytes that each host sent. */
 function measure(nodes: readonly SimNode[], act: () => void): number {
   const sent = (): number => nodes.reduce((sum, { bytesSent }) => sum + bytesSent, 0);
   const before = sent();
@@ -26,7 +29,7 @@ function measure(nodes: readonly SimNode[], act: () => void): number {
 }
 
 for (const budget of BUDGETS) {
-  test(`among ${budget.hosts} hosts, the topology costs each of them little`, (t) => {
+  test(`topology gossip stays within its traffic budget in a mesh of ${budget.hosts} hosts`, (t) => {
     const latency = { minLatencyMs: 0.2, maxLatencyMs: 0.8, blockProbability: 0 };
     const network = new SimNetwork(new SeededRandom(7000), latency);
     const nodes = network.addNodes(budget.hosts, { channels: [] });
@@ -34,7 +37,7 @@ for (const budget of BUDGETS) {
     const isOne = (count: number) => () =>
       nodes.every(({ mesh }) => mesh.routes.unicast.size === count - 1);
     network.runUntil(isOne(budget.hosts), MINUTE, 'one mesh');
-    // Connections that only the start needed end after a minute.
+    // Connections that were needed only during startup close after a minute.
     network.run(1.5 * MINUTE);
     const idle = measure(nodes, () => network.run(MINUTE));
     const joined = measure(nodes, () => {
@@ -46,7 +49,8 @@ for (const budget of BUDGETS) {
     t.diagnostic(`${idle.toFixed(1)} KB a minute, ${joined.toFixed(1)} KB for one host more`);
     assert.ok(idle < budget.idle, `${idle.toFixed(1)} KB in an idle minute`);
     assert.ok(joined < budget.newcomer, `${joined.toFixed(1)} KB for one host more`);
-    // So many at once are no news for all, but compared: nobody may learn of the dead again.
+    // Kill a fifth of the hosts. A change this large spreads by digest comparison instead of
+    // broadcast, and must not bring dead peers back into the topology.
     const living = network.nodes.filter(({ name }) => name % 5 !== 0);
     for (const node of network.nodes) if (!living.includes(node)) node.kill();
     const areAlone = (): boolean =>

@@ -1,6 +1,6 @@
 /**
- * Nodes that join and leave a cluster in random order: each one's addresses come back, through one
- * of the others, and the ring is sound at every moment.
+ * Simulates Kubernetes nodes joining and leaving in random order. Another node must reclaim each
+ * departed node's addresses, and the ring must stay consistent throughout.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -13,18 +13,18 @@ import { IpamWorld } from './world/ipam-world.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 
 const MINUTE = 60_000;
-/** Nodes that are there at some time or other. */
+/** Total number of nodes that join during a run. */
 const NODES = 50;
 const FIRST = 3;
-/** Nodes at one time; beyond it nobody joins. */
-const AT_ONCE = 20;
+/** Maximum number of nodes in the cluster at the same time. */
+const MAX_CONCURRENT_NODES = 20;
 
 interface Member {
   readonly node: string;
   readonly host: IpamHost;
 }
 
-class Life {
+class ClusterScenario {
   readonly cluster: ClusterWorld;
   readonly world: IpamWorld;
   readonly random: SeededRandom;
@@ -57,10 +57,10 @@ class Life {
   }
 
   join(): void {
-    if (this.members.length >= AT_ONCE || this.isComplete) return;
+    if (this.members.length >= MAX_CONCURRENT_NODES || this.isComplete) return;
     this.#joined += 1;
     const name = this.#joined as PeerName;
-    // A machine that was set up anew keeps its place in the cluster, not its peer name.
+    // A reinstalled machine keeps its node name but gets a new peer name.
     const reused = this.random.chance(0.15) ? this.random.pick(this.members) : null;
     if (reused !== null) {
       this.#drop(reused);
@@ -73,7 +73,7 @@ class Life {
     if (this.members.length <= FIRST) return;
     const member = this.random.pick(this.members);
     this.#drop(member);
-    // Whoever operates the cluster removes the node before the machine ends, or after.
+    // The operator may delete the Node object before or after the machine shuts down.
     const nodeFirst = this.random.chance(0.5);
     const endMachine = (): void => {
       this.cluster.stopAgent(member.host);
@@ -87,7 +87,7 @@ class Life {
     });
   }
 
-  /** A node that is only unreachable, or starts anew, stays what it was. */
+  /** Stops a random node and restarts it within a minute. The node stays in the cluster. */
   restart(): void {
     const { host, node } = this.random.pick(this.members);
     if (!host.isUp) return;
@@ -119,46 +119,47 @@ class Life {
   }
 }
 
-function live(random: SeededRandom): Life {
-  const life = new Life(random);
-  while (!life.isComplete) {
-    const dice = random.float();
-    if (dice < 0.35) life.join();
-    else if (dice < 0.6) life.leave();
-    else if (dice < 0.65) life.restart();
-    for (let i = 0; i < 3; i++) life.work();
-    life.world.run(random.pick([200, 2_000, 20_000]));
+function runScenario(random: SeededRandom): ClusterScenario {
+  const scenario = new ClusterScenario(random);
+  while (!scenario.isComplete) {
+    const roll = random.float();
+    if (roll < 0.35) scenario.join();
+    else if (roll < 0.6) scenario.leave();
+    else if (roll < 0.65) scenario.restart();
+    for (let i = 0; i < 3; i++) scenario.work();
+    scenario.world.run(random.pick([200, 2_000, 20_000]));
   }
-  return life;
+  return scenario;
 }
 
-test(`${NODES} nodes join and leave; what they had comes back, once`, (t) => {
+test(`addresses of departed nodes are reclaimed exactly once as ${NODES} nodes join and leave`, (t) => {
   let most = 0;
   forSeeds(90_000, 3, (random) => {
-    const life = live(random);
-    const { cluster, world } = life;
+    const scenario = runScenario(random);
+    const { cluster, world } = scenario;
     cluster.failures = 0;
-    // Longer than the slowest look at the record.
+    // Run for longer than the longest interval between polls of the peer list.
     for (let minute = 0; minute < 30; minute++) {
       const before = cluster.requests;
       world.run(MINUTE, 15_000);
-      most = Math.max(most, (cluster.requests - before) / life.members.length);
+      most = Math.max(most, (cluster.requests - before) / scenario.members.length);
     }
     if (process.env['SIM_TRACE'] !== undefined) console.log(cluster.describe());
-    const living = life.members.map(({ host }) => formatPeerName(host.name)).sort();
+    const living = scenario.members.map(({ host }) => formatPeerName(host.name)).sort();
     assert.deepEqual([...cluster.peers].sort(), living, 'the record holds who is there');
-    for (const peer of life.gone) {
+    for (const peer of scenario.gone) {
       const takers = cluster.removals.get(formatPeerName(peer)) ?? [];
       const many = `${formatPeerName(peer)} was taken over by ${takers.join()}`;
-      // A node that is deleted before it has told the record leaves the rest to another one.
-      const gone = new Set(life.gone.map(formatPeerName));
+      // If a node is deleted before it records a takeover, another node repeats the takeover.
+      const gone = new Set(scenario.gone.map(formatPeerName));
       assert.ok(
         takers.slice(0, -1).every((taker) => gone.has(taker)),
         many,
       );
     }
     const owners = new Set(world.up.flatMap((host) => host.status().owners.map((o) => o.peer)));
-    for (const peer of life.gone) assert.ok(!owners.has(peer), `host${peer} still owns a range`);
+    for (const peer of scenario.gone)
+      assert.ok(!owners.has(peer), `host${peer} still owns a range`);
     expectNothingLost(world);
   });
   t.diagnostic(`at most ${most.toFixed(1)} requests a minute and node once nodes stay`);

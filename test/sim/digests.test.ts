@@ -1,5 +1,6 @@
 /**
- * Routers that compare digests agree on everything, whatever was lost, also among originals.
+ * Checks that digest comparison makes routers converge after lost updates, including in meshes with
+ * legacy peers.
  *
  * @suite short
  */
@@ -15,11 +16,14 @@ import type { SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
 const CHECK_MS = 5_000;
-/** Whoever behaves like an original router knows no digests. */
-const ORIGINAL = { maxVersion: 2 } as const;
+/** Options for a node that acts as a legacy peer and so does not support digests. */
+const LEGACY = { maxVersion: 2 } as const;
 
-/** The router fails to send some news of the machines that are added to it later. */
-function loseNews({ mesh }: SimNode, isLost: () => boolean): void {
+/**
+ * Makes the router drop outgoing updates whenever `isLost` returns true. This affects the record
+ * store and any channel registered later.
+ */
+function dropUpdates({ mesh }: SimNode, isLost: () => boolean): void {
   const lossy = (sender: GossipSender): GossipSender => ({
     unicast: (to, payload) => sender.unicast(to, payload),
     broadcast: (data) => {
@@ -37,14 +41,14 @@ function loseNews({ mesh }: SimNode, isLost: () => boolean): void {
 function start(
   network: SimNetwork,
   count: number,
-  originals: number,
+  legacyFraction: number,
   isLost = () => false,
 ): FullHost[] {
   const { random } = network;
   const hosts = Array.from({ length: count }, (_, i) => {
-    const kind = random.chance(originals) ? ORIGINAL : {};
+    const kind = random.chance(legacyFraction) ? LEGACY : {};
     const node = network.addNode({ name: (i + 1) as PeerName, channels: [], ...kind });
-    loseNews(node, isLost);
+    dropUpdates(node, isLost);
     return makeFullHost(node);
   });
   for (let i = 1; i < count; i++) {
@@ -54,8 +58,8 @@ function start(
   return hosts;
 }
 
-/** Names and ring. */
-function knowledgeOf({ names, allocator }: FullHost): string {
+/** Returns a host's DNS names and IPAM ring digest as a string for comparison. */
+function replicatedState({ names, allocator }: FullHost): string {
   const entries = [...names.table.all()]
     .filter(({ tombstone }) => tombstone === 0)
     .map(({ hostname, data, version }) => `${hostname} ${data} ${version}`);
@@ -63,11 +67,13 @@ function knowledgeOf({ names, allocator }: FullHost): string {
 }
 
 function agree(hosts: readonly FullHost[]): boolean {
-  const known = knowledgeOf(hosts[0] as FullHost);
-  return isConverged(hosts.map(({ node }) => node)) && hosts.every((h) => knowledgeOf(h) === known);
+  const known = replicatedState(hosts[0] as FullHost);
+  return (
+    isConverged(hosts.map(({ node }) => node)) && hosts.every((h) => replicatedState(h) === known)
+  );
 }
 
-/** Looks less often than `runUntil`, since comparing everything takes a while. */
+/** Runs until all hosts agree. Polls less often than `runUntil` because the comparison is slow. */
 function expectAgreement(
   network: SimNetwork,
   hosts: readonly FullHost[],
@@ -76,7 +82,7 @@ function expectAgreement(
 ): void {
   const endMs = network.nowMs + limitMs;
   while (!agree(hosts)) {
-    assert.ok(network.nowMs < endMs, `${what}: none\n${hosts.map(knowledgeOf).join('\n')}`);
+    assert.ok(network.nowMs < endMs, `${what}: none\n${hosts.map(replicatedState).join('\n')}`);
     network.run(CHECK_MS);
   }
 }
@@ -89,7 +95,7 @@ function change(random: SeededRandom, hosts: readonly FullHost[], step: number):
   random.pick(hosts).allocator.allocate(`w${step}-${node.name}`);
 }
 
-test('news that gets lost arrives with a later comparison', () => {
+test('a later digest comparison recovers lost gossip updates', () => {
   forSeeds(6000, 2, (random) => {
     const network = new SimNetwork(random);
     let isLossy = false;
@@ -104,7 +110,7 @@ test('news that gets lost arrives with a later comparison', () => {
   });
 });
 
-test('originals and routers of ours agree after changes, a partition and a restart', () => {
+test('legacy and v3 peers converge after making changes during a partition', () => {
   forSeeds(6100, 2, (random) => {
     const network = new SimNetwork(random);
     const hosts = start(network, 8, 0.4);

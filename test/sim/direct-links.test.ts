@@ -1,8 +1,8 @@
 /**
- * Two hosts behind routers that translate addresses find a direct way in any order of events, and
- * lose it for moments only.
+ * Tests NAT traversal. Two hosts behind NATs must establish a direct link after any sequence of
+ * events, with only brief outages.
  *
- *   [h1] ═ NAT ══ [h2, h3: relays] ══ NAT ═ [h4]         h1 and h4 can't call each other over TCP
+ *   [h1] ═ NAT ══ [h2, h3: relays] ══ NAT ═ [h4]         h1 and h4 can't connect over TCP
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -25,12 +25,12 @@ import { addWorkloadHost, type WorkloadHost as Host } from './world/sim-workload
 
 const NAMES = [1, 2, 3, 4] as PeerName[];
 const SECOND = 1_000;
-/** Between two pings. */
+/** Interval between pings. */
 const STEP_MS = 100;
-/** A relay that has to be found again first takes longer than the direct way. */
+/** Maximum outage, which includes the time needed to reconnect to a relay. */
 const MAX_OUTAGE_MS = 6 * SECOND;
 
-class Homes {
+class NatScenario {
   readonly network: SimNetwork;
   readonly hosts: [Host, Host, Host, Host];
   #pings = 0;
@@ -53,7 +53,7 @@ class Homes {
     return addWorkloadHost(this.network, { name, uid, password: utf8('secret') });
   }
 
-  /** The host's router crashes and starts again, and its workload, too. */
+  /** Crashes and restarts the host's router and workload. */
   restart(index: number): void {
     this.hosts[index]?.node.kill();
     const host = this.#start(NAMES[index] as PeerName);
@@ -61,12 +61,12 @@ class Homes {
     host.node.connect([this.hosts[index === 1 ? 2 : 1].node]);
   }
 
-  /** The router in front of the host restarts. */
+  /** Simulates a restart of the host's NAT gateway, which changes the host's external port. */
   translate(index: number): void {
     this.network.underlay.translate((this.hosts[index] as Host).node.ip, true);
   }
 
-  /** @returns for how long no ping was answered at most. */
+  /** Pings h4 from h1 for the given time and returns the longest outage in milliseconds. */
   ping(forMs: number): number {
     const [h1, , , h4] = this.hosts;
     let [outageMs, longestMs] = [0, 0];
@@ -80,7 +80,7 @@ class Homes {
     return longestMs;
   }
 
-  /** Whether frames between the homes take no relay, at both ends. */
+  /** Whether both NATed hosts have a direct route to each other. */
   get isDirect(): boolean {
     const [h1, , , h4] = this.hosts;
     return [h1, h4].every(({ node }, i) => {
@@ -91,47 +91,49 @@ class Homes {
   }
 }
 
-test('the first frames are relayed, and soon none is', () => {
+test('traffic between two NATed hosts switches from a relay to a direct link within 5 s', () => {
   forSeeds(1400, 10, (random) => {
-    const homes = new Homes(random);
-    assert.equal(homes.isDirect, false, 'nothing was exchanged');
-    homes.ping(5 * SECOND);
-    assert.ok(homes.isDirect, 'after five seconds');
-    const relayed = homes.hosts[1].path.plane.framesMoved + homes.hosts[2].path.plane.framesMoved;
-    assert.equal(homes.ping(10 * SECOND), 0);
-    const after = homes.hosts[1].path.plane.framesMoved + homes.hosts[2].path.plane.framesMoved;
+    const scenario = new NatScenario(random);
+    assert.equal(scenario.isDirect, false, 'nothing was exchanged');
+    scenario.ping(5 * SECOND);
+    assert.ok(scenario.isDirect, 'after five seconds');
+    const relayed =
+      scenario.hosts[1].path.plane.framesMoved + scenario.hosts[2].path.plane.framesMoved;
+    assert.equal(scenario.ping(10 * SECOND), 0);
+    const after =
+      scenario.hosts[1].path.plane.framesMoved + scenario.hosts[2].path.plane.framesMoved;
     assert.equal(after, relayed, 'the relays carry nothing');
   });
 });
 
-test('a machine that was copied, and a host that stops, keep no direct link', () => {
+test('a direct link is closed when a host is cloned or stops', () => {
   forSeeds(1450, 2, (random) => {
-    const homes = new Homes(random);
-    const [h1, , , h4] = homes.hosts;
-    homes.ping(5 * SECOND);
-    assert.ok(homes.isDirect);
-    // A copy has the same keys and counters.
+    const scenario = new NatScenario(random);
+    const [h1, , , h4] = scenario.hosts;
+    scenario.ping(5 * SECOND);
+    assert.ok(scenario.isDirect);
+    // A clone has the same keys and nonce counters, so the link must be re-established.
     h1.node.input((nowMs) => h1.node.mesh.handleCopied(nowMs));
-    assert.equal(homes.isDirect, false);
-    homes.ping(20 * SECOND);
-    assert.ok(homes.isDirect);
+    assert.equal(scenario.isDirect, false);
+    scenario.ping(20 * SECOND);
+    assert.ok(scenario.isDirect);
     h4.node.input((nowMs) => h4.node.mesh.stop(nowMs));
-    homes.network.run(SECOND);
+    scenario.network.run(SECOND);
     const { unicast } = h1.node.status().routes;
     assert.ok(!unicast.some(({ via }) => via === h4.node.name));
   });
 });
 
-test('a stream to a multicast group goes on when a direct link opens', () => {
+test('a multicast stream continues when a direct link opens', () => {
   forSeeds(1470, 2, (random) => {
-    const homes = new Homes(random);
-    const [h1, , , h4] = homes.hosts;
+    const scenario = new NatScenario(random);
+    const [h1, , , h4] = scenario.hosts;
     const macs = { from: '02:00:00:00:00:01', to: '01:00:5e:01:02:03' };
     const ips = { from: '10.40.0.1', to: '239.1.2.3' };
     const stream = (): Buffer =>
       ethernet(macs, EtherType.ipv4, ipv4(ips, Protocol.udp, udp(ips, [5, 5], marked(1))));
     const isListener = (name: PeerName): boolean => name === h4.node.name;
-    for (const { path } of homes.hosts) {
+    for (const { path } of scenario.hosts) {
       for (const name of NAMES) {
         path.plane.setGroups(name, isListener(name) ? [parseMac(macs.to)] : []);
       }
@@ -144,27 +146,27 @@ test('a stream to a multicast group goes on when a direct link opens', () => {
     };
     const send = (): void => {
       h1.path.capture(stream());
-      homes.network.run(SECOND);
+      scenario.network.run(SECOND);
     };
     send();
     assert.equal(copies, 1);
-    homes.ping(5 * SECOND);
-    assert.ok(homes.isDirect);
+    scenario.ping(5 * SECOND);
+    assert.ok(scenario.isDirect);
     send();
     assert.equal(copies, 2);
   });
 });
 
-test('routers and relays may restart, and connections break, in any order', () => {
+test('a direct link recovers after random NAT restarts, router restarts and connection resets', () => {
   forSeeds(1500, searchSize(15, 1000), (random) => {
-    const homes = new Homes(random);
-    const { network } = homes;
+    const scenario = new NatScenario(random);
+    const { network } = scenario;
     const { underlay } = network;
     const events: (() => void)[] = [
-      () => homes.translate(0),
-      () => homes.translate(3),
+      () => scenario.translate(0),
+      () => scenario.translate(3),
       () => void network.breakConnection(),
-      () => homes.restart(random.below(NAMES.length)),
+      () => scenario.restart(random.below(NAMES.length)),
       () => {
         underlay.loss = random.float() / 5;
       },
@@ -173,18 +175,21 @@ test('routers and relays may restart, and connections break, in any order', () =
       },
     ];
     for (let round = 0; round < 6; round++) {
-      homes.ping(random.below(20) * SECOND);
+      scenario.ping(random.below(20) * SECOND);
       for (let count = random.below(3); count >= 0; count--) random.pick(events)();
     }
     underlay.loss = 0;
-    const outageMs = homes.ping(60 * SECOND);
-    assert.ok(outageMs <= MAX_OUTAGE_MS, `no answer for ${outageMs} ms: ${describe(homes.hosts)}`);
-    assert.ok(homes.isDirect, describe(homes.hosts));
-    assert.equal(homes.ping(5 * SECOND), 0);
+    const outageMs = scenario.ping(60 * SECOND);
+    assert.ok(
+      outageMs <= MAX_OUTAGE_MS,
+      `no answer for ${outageMs} ms: ${describe(scenario.hosts)}`,
+    );
+    assert.ok(scenario.isDirect, describe(scenario.hosts));
+    assert.equal(scenario.ping(5 * SECOND), 0);
   });
 });
 
-/** What the ends have counted and tried. */
+/** Formats the NAT traversal counters and failures of both NATed hosts for an assertion message. */
 const describe = (hosts: readonly Host[]): string =>
   [hosts[0], hosts[3]]
     .map((host) => {

@@ -1,4 +1,4 @@
-/** Frames of workloads while the connections between their hosts come and go. */
+/** Tests delivery of workload frames while connections between hosts open and close. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
@@ -11,21 +11,27 @@ import { addWorkloadHost, type WorkloadHost } from './world/sim-workload.js';
 const MINUTE = 60_000;
 const HOSTS = 16;
 const EAGER = 5;
-/** As on a machine that is too small: now and then a router waits so long for the processor. */
+/** Maximum scheduling delay. Routers occasionally stall, as they would on an overloaded host. */
 const MAX_LAG_MS = 2_000;
 const LAG_CHANCE = 0.003;
 const PINGS = 15;
 /**
- * The first ones may wait in vain: for a MAC address, since three questions take three seconds, and
- * for the key of a host behind a relay, which two routers that lag have to agree on.
+ * Number of pings that a pair may lose at the start. ARP resolution can take three seconds, and two
+ * stalled routers may need to agree on a key for relayed frames.
  */
 const MAX_UNANSWERED = 5;
-/** Of 240. Lags may cost a pair two rounds of questions, but not half of its pings. */
+/**
+ * Number of pairs, out of 240, that may exceed MAX_UNANSWERED because stalls cost them two rounds
+ * of ARP requests. Even these pairs must lose less than half of their pings.
+ */
 const MAX_UNLUCKY_PAIRS = 2;
-/** A lag may be longer than what tells a loop from a repetition. */
+/**
+ * Maximum number of copies of one broadcast. Duplicates occur when a stall outlasts the loop
+ * detection window.
+ */
 const MAX_COPIES = 8;
 
-/** Hosts that have only the few connections that an idle network keeps. */
+/** Starts an idle partial mesh in which each host has only a few connections. */
 function start(random: SeededRandom): {
   network: SimNetwork;
   hosts: WorkloadHost[];
@@ -58,7 +64,7 @@ function start(random: SeededRandom): {
   };
 }
 
-test('all workloads begin to talk at once: all are answered, and no broadcast circles', (t) => {
+test('when all workloads start sending simultaneously, pings are answered and no broadcast loops', (t) => {
   forSeeds(13, 1, (random) => {
     const { network, hosts, busy } = start(random);
     const workloads = hosts.map(({ workload }) => workload);

@@ -1,8 +1,4 @@
-/**
- * Connections that get new keys every three minutes, while workloads talk over them.
- *
- * @suite short
- */
+/** Tests rekeying, which happens every three minutes, on connections that are carrying traffic. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
@@ -18,8 +14,8 @@ import { udp } from './world/two-planes.js';
 
 const SECOND = 1_000;
 
-/** Frames both ways. @returns how many got lost. */
-function talk(hosts: TwoHosts, durationMs: number, everyMs: number): number {
+/** Sends frames in both directions and returns the number of frames lost. */
+function exchangeFrames(hosts: TwoHosts, durationMs: number, everyMs: number): number {
   const { a, b, network } = hosts;
   const before = a.received + b.received;
   let sent = 0;
@@ -29,13 +25,13 @@ function talk(hosts: TwoHosts, durationMs: number, everyMs: number): number {
     sent += 2;
     network.run(everyMs);
   }
-  // What a thread has not come to yet.
+  // Let the data plane threads process any frames that are still queued.
   network.run(SECOND);
   return sent - (a.received + b.received - before);
 }
 
 for (const cipher of ['aes-256-gcm', 'nacl'] as const) {
-  test(`no frame is lost while keys change, however late messages and threads: ${cipher}`, () => {
+  test(`no frames are lost during a rekey despite delayed messages and threads (${cipher})`, () => {
     forSeeds(1, 4, (random) => {
       const lagMs = (): number => (random.chance(0.01) ? random.float() * 300 : 0);
       const hosts = new TwoHosts(random, false, 1, lagMs, [cipher]);
@@ -43,7 +39,11 @@ for (const cipher of ['aes-256-gcm', 'nacl'] as const) {
       network.tcpDelayMs = random.pick([0, 20, 700, 5 * SECOND]);
       for (const epoch of [2, 3]) {
         network.run(FRESH_KEYS_INTERVAL_MS - 15 * SECOND);
-        assert.equal(talk(hosts, 35 * SECOND, 10), 0, `TCP takes ${network.tcpDelayMs} ms`);
+        assert.equal(
+          exchangeFrames(hosts, 35 * SECOND, 10),
+          0,
+          `TCP takes ${network.tcpDelayMs} ms`,
+        );
         for (const { sleeve } of [a, b]) {
           const { keyChanges, drops } = sleeve.plane.status(network.nowMs);
           assert.equal(keyChanges, epoch - 1);
@@ -56,7 +56,7 @@ for (const cipher of ['aes-256-gcm', 'nacl'] as const) {
   });
 }
 
-/** The keys that data planes are given, by epoch. */
+/** Records the keys that are installed in the data planes, by epoch. */
 function watchKeys(t: TestContext): Map<number, Uint8Array> {
   const keys = new Map<number, Uint8Array>();
   const { renewKey } = DataPath.prototype;
@@ -68,7 +68,7 @@ function watchKeys(t: TestContext): Map<number, Uint8Array> {
   return keys;
 }
 
-test('a connection that ends in the midst of an exchange is followed by one that works', (t) => {
+test('peers reconnect and carry traffic after a connection breaks during a rekey', (t) => {
   const keys = watchKeys(t);
   const changes = new Set<string>();
   forSeeds(1, 20, (random) => {
@@ -77,18 +77,18 @@ test('a connection that ends in the midst of an exchange is followed by one that
     const { network } = hosts;
     network.tcpDelayMs = 100;
     while (keys.size === 0) network.run(10);
-    // The called router has the key. Its answer and the confirmation take 100 ms each.
+    // The responder now has the key. Its reply and the confirmation take 100 ms each.
     network.run(random.below(250));
     const ends = [hosts.a, hosts.b];
     changes.add(ends.map(({ sleeve }) => sleeve.plane.status(0).keyChanges).join(' '));
     network.breakConnection();
     network.run(20 * SECOND);
-    assert.equal(talk(hosts, 5 * SECOND, 20), 0);
+    assert.equal(exchangeFrames(hosts, 5 * SECOND, 20), 0);
   });
   assert.deepEqual([...changes].sort(), ['0 0', '0 1', '1 1'], 'before, between and after');
 });
 
-test('a copy of all that a router has in memory can read on for three minutes at most', (t) => {
+test('an attacker with a memory dump of a router can decrypt traffic only until the next rekey', (t) => {
   const keys = watchKeys(t);
   let peering: OverlayPeering | undefined;
   const { prepare } = DataPath.prototype;
@@ -101,7 +101,8 @@ test('a copy of all that a router has in memory can read on for three minutes at
     const hosts = new TwoHosts(random, false);
     const { network } = hosts;
     const { plane } = hosts.b.sleeve;
-    // It hears everything that the router hears from now on, but takes part in no exchange.
+    // The attacker's data plane receives every datagram that the router receives, but takes no part
+    // in key exchanges.
     const tap = new FakeTap();
     const datagrams = new FakeDatagrams();
     const modules = { datagrams, tap, secretbox: plainSecretbox, aead, aegis: aead };
@@ -119,13 +120,13 @@ test('a copy of all that a router has in memory can read on for three minutes at
     });
     const readFrames = (): number => {
       tap.frames.length = 0;
-      assert.equal(talk(hosts, 200, 20), 0);
+      assert.equal(exchangeFrames(hosts, 200, 20), 0);
       return tap.frames.length;
     };
     assert.equal(readFrames(), 10);
     network.run(FRESH_KEYS_INTERVAL_MS);
     assert.equal(readFrames(), 0);
-    // The memory is read again, now with the second key.
+    // The attacker takes another memory dump, which contains the second key.
     copy.renewKey(connId, 2, keys.get(2) as Uint8Array);
     assert.equal(readFrames(), 10);
     for (const _ of [3, 4, 5]) {

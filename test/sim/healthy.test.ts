@@ -1,7 +1,6 @@
 /**
- * A healthy network has no problems, as each of its hosts reports it: many hosts, those behind
- * NATs, and those of Weave Net 2. test/e2e/router/healthy.test.ts has smaller networks, with all
- * that real routers look at.
+ * Checks that no host reports problems in a healthy network, including large meshes, hosts behind
+ * NAT and legacy peers. test/e2e/router/healthy.test.ts covers smaller networks with real routers.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -15,19 +14,19 @@ import { SimNetwork } from './world/sim-network.js';
 import type { SimNode, SimNodeOptions } from './world/sim-node.js';
 
 const MINUTE = 60_000;
-const LOOKS = 5;
+const CHECKS = 5;
 
-interface Form {
+interface NetworkShape {
   readonly count: number;
-  /** Behind a NAT, that is: others can't call it. */
+  /** Whether the host is behind NAT and so cannot accept inbound connections. */
   readonly isClosed?: (name: number) => boolean;
   readonly optionsOf?: (name: number) => Partial<SimNodeOptions>;
 }
 
-const FORMS: Readonly<Record<string, Form>> = {
+const SHAPES: Readonly<Record<string, NetworkShape>> = {
   '60 hosts': { count: 60, optionsOf: () => ({ eager: 10 }) },
   'hosts behind NATs': { count: 12, isClosed: (name) => name > 2 },
-  'hosts of Weave Net 2 among others': {
+  'legacy and v3 peers': {
     count: 8,
     optionsOf: (name) => (name % 3 === 0 ? { maxVersion: 2 } : {}),
   },
@@ -37,9 +36,9 @@ const problemsOf = (node: SimNode): string[] =>
   problemsIn(buildReport(input({ mesh: node.status(), health: node.status().warnings })));
 
 for (const [name, { count, isClosed = () => false, optionsOf = () => ({}) }] of Object.entries(
-  FORMS,
+  SHAPES,
 )) {
-  test(`no host complains: ${name}`, () => {
+  test(`no problems are reported in a healthy network of ${name}`, () => {
     forSeeds(8800, 1, (random) => {
       const network = new SimNetwork(random, { blockProbability: 0 });
       const nodes: SimNode[] = [];
@@ -53,7 +52,7 @@ for (const [name, { count, isClosed = () => false, optionsOf = () => ({}) }] of 
       }
       network.runUntil(() => isConverged(nodes), 10 * MINUTE, 'one mesh');
       network.run(MINUTE);
-      for (let look = 0; look < LOOKS; look++) {
+      for (let check = 0; check < CHECKS; check++) {
         network.run(random.below(MINUTE / 2));
         for (const node of nodes) assert.deepEqual(problemsOf(node), [], `host ${node.name}`);
       }

@@ -1,4 +1,4 @@
-/** What a hostile member, or an original in between, can do to what others know of a host. */
+/** Tests forged topology entries sent by a malicious member or relayed by a legacy peer. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
@@ -15,8 +15,8 @@ import type { SimNode } from './world/sim-node.js';
 import { dataOf } from './world/thief.js';
 
 const MINUTE = 60_000;
-const LAST = 2n ** 64n - 1n;
-const ORIGINAL = { maxVersion: 2 } as const;
+const MAX_UINT64 = 2n ** 64n - 1n;
+const LEGACY = { maxVersion: 2 } as const;
 
 const SILENT: GossipChannel = {
   name: 'topology',
@@ -26,15 +26,15 @@ const SILENT: GossipChannel = {
   completeState: () => null,
 };
 
-/** From now on the host says this of the topology, and nothing else. */
-function lie(liar: SimNode, payload: Uint8Array): void {
+/** Makes the node gossip this payload, and nothing else, on the topology channel. */
+function gossipForgery(attacker: SimNode, payload: Uint8Array): void {
   const data = dataOf(payload);
-  liar.mesh.registerChannel({ ...SILENT, completeState: () => data }).neighbours(data);
+  attacker.mesh.registerChannel({ ...SILENT, completeState: () => data }).neighbours(data);
 }
 
-/** The highest version there is, and no links: 300 bytes. */
-const invention = (name: PeerName): Uint8Array =>
-  encodeTopology([entry(name, { uid: LAST, version: LAST, shortId: 1 })]);
+/** Returns a forged topology entry with the maximum version and no links. */
+const forgedEntry = (name: PeerName): Uint8Array =>
+  encodeTopology([entry(name, { uid: MAX_UINT64, version: MAX_UINT64, shortId: 1 })]);
 
 function mesh(random: SeededRandom, kind: { readonly maxVersion?: 2 }): [SimNetwork, SimNode[]] {
   const network = new SimNetwork(random, { blockProbability: 0 });
@@ -48,31 +48,32 @@ function mesh(random: SeededRandom, kind: { readonly maxVersion?: 2 }): [SimNetw
 const canAllReach = (nodes: readonly SimNode[], victim: SimNode): boolean =>
   nodes.every((node) => node === victim || node.mesh.routes.unicast.has(victim.name));
 
-test('a member cannot use up the versions of another host', () => {
+test("a malicious member cannot exhaust another host's topology version numbers", () => {
   forSeeds(9600, 5, (random) => {
-    for (const kind of [ORIGINAL, {}]) {
+    for (const kind of [LEGACY, {}]) {
       const [network, nodes] = mesh(random, kind);
-      const [victim, liar, ...others] = nodes as [SimNode, SimNode, ...SimNode[]];
-      lie(liar, invention(victim.name));
+      const [victim, attacker, ...others] = nodes as [SimNode, SimNode, ...SimNode[]];
+      gossipForgery(attacker, forgedEntry(victim.name));
       for (let second = 0; second < 90; second++) {
         network.run(1_000);
-        if (kind === ORIGINAL) continue;
+        if (kind === LEGACY) continue;
         assert.ok(canAllReach(others, victim), `after ${second} s`);
       }
-      // The attack is a real one: only the limit helps.
-      assert.equal(canAllReach(others, victim), kind !== ORIGINAL);
+      // The attack succeeds against legacy peers, which shows that the version limit is what stops
+      // it.
+      assert.equal(canAllReach(others, victim), kind !== LEGACY);
     }
   });
 });
 
-test('what a member invents about another host lasts for seconds, however often it tries', () => {
+test('a host overrides a forged topology entry within seconds, even after repeated attacks', () => {
   forSeeds(9650, 3, (random) => {
     const [network, nodes] = mesh(random, {});
-    const [victim, liar, ...others] = nodes as [SimNode, SimNode, ...SimNode[]];
-    const sender = liar.mesh.registerChannel(SILENT);
+    const [victim, attacker, ...others] = nodes as [SimNode, SimNode, ...SimNode[]];
+    const sender = attacker.mesh.registerChannel(SILENT);
     for (let round = 0; round < 8; round++) {
       const version = victim.mesh.topology.self.version + 2n ** 32n - random.pick([99n, 2n ** 31n]);
-      const uid = random.pick([LAST, victim.mesh.topology.self.uid]);
+      const uid = random.pick([MAX_UINT64, victim.mesh.topology.self.uid]);
       sender.neighbours(dataOf(encodeTopology([entry(victim.name, { uid, version })])));
       network.run(4_000);
       assert.ok(victim.mesh.topology.self.version > version);
@@ -85,26 +86,26 @@ test('what a member invents about another host lasts for seconds, however often 
 const canReachAll = (nodes: readonly SimNode[]): boolean =>
   nodes.every((node) => canAllReach(nodes, node));
 
-/** Three routers of ours on each side of an original, which is the only way between them. */
+/** Builds two groups of three v3 peers that are connected only through a legacy peer. */
 function halves(random: SeededRandom, password: Uint8Array | null = null) {
   const network = new SimNetwork(random, { blockProbability: 0, password });
   const members = [1, 2, 3, 4, 5, 6].map((name) => membersOf(name as PeerName, password));
   const nodes = members.map((one, i) =>
     network.addNode({ name: (i + 1) as PeerName, members: one, discovery: false }),
   );
-  const original = network.addNode({ name: 99 as PeerName, ...ORIGINAL, discovery: false });
+  const legacy = network.addNode({ name: 99 as PeerName, ...LEGACY, discovery: false });
   for (const half of [nodes.slice(0, 3), nodes.slice(3)]) {
     const [first, ...rest] = half as [SimNode, ...SimNode[]];
-    first.connect([original]);
+    first.connect([legacy]);
     for (const node of rest) node.connect([first]);
   }
-  return { network, nodes, members, original };
+  return { network, nodes, members, legacy };
 }
 
-test('routers on both sides of an original know each other, also after a restart', () => {
+test('v3 peers separated by a legacy peer have routes to each other, including after restarts', () => {
   forSeeds(9700, 16, (random) => {
-    const { network, nodes, original } = halves(random);
-    const all = (): SimNode[] => [...nodes, original];
+    const { network, nodes, legacy } = halves(random);
+    const all = (): SimNode[] => [...nodes, legacy];
     converge(network, all(), 10_000);
     for (let round = 0; round < 4; round++) {
       const at = random.below(nodes.length);
@@ -113,7 +114,7 @@ test('routers on both sides of an original know each other, also after a restart
       nodes[at] = again;
       const [first] = before.name <= 3 ? nodes : nodes.slice(3);
       if (again === first) {
-        again.connect([original]);
+        again.connect([legacy]);
         for (const node of nodes.slice(at + 1, at + 3)) node.connect([again]);
       } else again.connect([first as SimNode]);
       network.run(100);
@@ -123,7 +124,7 @@ test('routers on both sides of an original know each other, also after a restart
   });
 });
 
-test("hosts on both sides of an original learn each other's keys", () => {
+test("v3 peers separated by a legacy peer learn each other's keys", () => {
   forSeeds(9750, 5, (random) => {
     const { network, nodes, members } = halves(random, utf8('secret'));
     const knowsAll = (one: Members | null): boolean =>
@@ -132,7 +133,7 @@ test("hosts on both sides of an original learn each other's keys", () => {
   });
 });
 
-test('an original that calls in the name and run of a living host takes away none of its trust', () => {
+test("peers keep a running host's key when a legacy peer connects with that host's name and UID", () => {
   const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
   const password = utf8('secret');
   const members = [1, 2, 3].map((name) => membersOf(name as PeerName, password));
@@ -143,13 +144,16 @@ test('an original that calls in the name and run of a living host takes away non
   for (const node of [victim, other]) node.connect([middle]);
   converge(network, nodes, 10_000);
   const { name, uid } = victim.mesh.topology.self;
-  const liar = network.addNode({ ...ORIGINAL, name, uid, password, discovery: false }, '10.0.9.1');
-  liar.connect([other]);
+  const attacker = network.addNode(
+    { ...LEGACY, name, uid, password, discovery: false },
+    '10.0.9.1',
+  );
+  attacker.connect([other]);
   network.run(10_000);
   for (const one of members) assert.notEqual(one?.keyOf(name) ?? null, null);
 });
 
-test('a member that calls in the name and run of another one gets no session', () => {
+test("a member that connects with another member's name and UID is refused", () => {
   const password = utf8('secret');
   for (const isOriginal of [false, true]) {
     const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0, password });
@@ -163,45 +167,45 @@ test('a member that calls in the name and run of another one gets no session', (
       { random: network.random, wallMs: () => 0 },
     );
     const before = [...victim.sockets.keys()];
-    const kind = isOriginal ? ORIGINAL : {};
-    const liar = network.addNode({ ...kind, name, uid, members, discovery: false }, '10.0.9.1');
-    liar.connect([middle, other]);
+    const kind = isOriginal ? LEGACY : {};
+    const attacker = network.addNode({ ...kind, name, uid, members, discovery: false }, '10.0.9.1');
+    attacker.connect([middle, other]);
     for (let i = 0; i < 60; i++) {
       network.run(1_000);
-      assert.equal(liar.mesh.status(network.nowMs, 0).peers.length, 1);
+      assert.equal(attacker.mesh.status(network.nowMs, 0).peers.length, 1);
     }
     assert.deepEqual([...victim.sockets.keys()], before, 'nothing has happened to the other one');
   }
 });
 
-test('an original that repeats an invention changes nothing between hosts with keys', () => {
+test('a forged topology entry from a legacy peer does not affect routes between hosts with keys', () => {
   forSeeds(9800, 5, (random) => {
-    const { network, nodes, original } = halves(random);
-    converge(network, [...nodes, original], MINUTE);
+    const { network, nodes, legacy } = halves(random);
+    converge(network, [...nodes, legacy], MINUTE);
     const [victim] = nodes as [SimNode];
-    lie(original, invention(victim.name));
+    gossipForgery(legacy, forgedEntry(victim.name));
     network.run(2 * MINUTE);
     assert.ok(canAllReach(nodes, victim));
   });
 });
 
-test('an invention with the very version of its victim ends when the liar is removed', () => {
+test("a forged entry with the victim's current version is replaced once the attacker is removed", () => {
   const password = utf8('secret');
   const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0 });
   const members = [1, 2, 3, 4].map((name) => membersOf(name as PeerName, password));
   const nodes = members.map((one, i) =>
     network.addNode({ name: (i + 1) as PeerName, members: one, discovery: false }),
   );
-  const [victim, middle, other, liar] = nodes as [SimNode, SimNode, SimNode, SimNode];
-  for (const node of [victim, other, liar]) node.connect([middle]);
+  const [victim, middle, other, attacker] = nodes as [SimNode, SimNode, SimNode, SimNode];
+  for (const node of [victim, other, attacker]) node.connect([middle]);
   converge(network, nodes, MINUTE);
   victim.mesh.rename('new', network.nowMs);
   const { uid, version, shortId } = victim.mesh.topology.self;
-  lie(liar, encodeTopology([entry(victim.name, { uid, version, shortId })]));
+  gossipForgery(attacker, encodeTopology([entry(victim.name, { uid, version, shortId })]));
   network.run(MINUTE);
   const seen = (): string | undefined => other.mesh.topology.peers.get(victim.name)?.nickname;
   assert.notEqual(seen(), 'new');
-  members[2]?.remove([liar.name]);
+  members[2]?.remove([attacker.name]);
   network.runUntil(() => seen() === 'new', 5_000, 'the true entry');
   converge(network, [victim, middle, other], 5_000);
 });

@@ -1,6 +1,7 @@
 /**
- * Hosts that ran alone, with workloads, join others: no frame of an address that somebody else has
- * leaves them, and those who run keep all of theirs. `SIM_SEED` repeats a run.
+ * Tests hosts that join a network after running workloads on their own. The joining host must not
+ * send traffic from an address that another host uses, and existing hosts must keep all of their
+ * addresses. Set `SIM_SEED` to repeat a run.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -16,7 +17,9 @@ import { forSeeds, SeededRandom } from './world/seeded-random.js';
 const SECOND = 1_000;
 const SEEDS = searchSize(6, 200);
 
-/** Replaces strays as the router does, one after the other, and tells when data may flow. */
+/**
+ * Replaces a host's conflicting addresses as the router does, and tracks whether traffic may flow.
+ */
 class Workloads {
   readonly moved = new Map<Ipv4, string>();
   readonly #host: IpamHost;
@@ -42,15 +45,22 @@ class Workloads {
   }
 }
 
-interface Scene {
+interface Fixture {
   readonly world: IpamWorld;
-  /** How many peers each host was told of. */
+  /** Number of peers configured on each host. */
   readonly targets: Map<PeerName, number>;
   readonly workloads: ReadonlyMap<PeerName, Workloads>;
 }
 
-/** @param targetsOf how many peers each host is told of when it starts */
-function start(random: SeededRandom, hosts: number, targetsOf: (host: PeerName) => number): Scene {
+/**
+ * Starts isolated hosts, each with a few workloads.
+ * @param targetsOf Returns the number of peers configured on a host at startup.
+ */
+function start(
+  random: SeededRandom,
+  hosts: number,
+  targetsOf: (host: PeerName) => number,
+): Fixture {
   const targets = new Map<PeerName, number>();
   const world = new IpamWorld(
     {
@@ -75,8 +85,8 @@ function start(random: SeededRandom, hosts: number, targetsOf: (host: PeerName) 
   return { world, targets, workloads };
 }
 
-/** No two hosts that exchange data use one address. */
-function watch({ world, workloads }: Scene, durationMs: number, areLinked: () => boolean): void {
+/** Runs the simulation and asserts that no two hosts that may send traffic use the same address. */
+function watch({ world, workloads }: Fixture, durationMs: number, areLinked: () => boolean): void {
   for (let passed = 0; passed < durationMs; passed += 10) {
     world.run(10);
     if (!areLinked()) continue;
@@ -92,19 +102,19 @@ function watch({ world, workloads }: Scene, durationMs: number, areLinked: () =>
   }
 }
 
-test('of two hosts with workloads the one that calls gives its own other addresses', () => {
+test('when two hosts with workloads connect, the dialling host renumbers its workloads', () => {
   forSeeds(310_000, SEEDS, (random) => {
-    const caller = random.pick([1, 2]) as PeerName;
-    const scene = start(random, 2, (host) => (host === caller ? 1 : 0));
-    const { world, workloads } = scene;
-    const called = world.hosts.find(({ name }) => name !== caller) as IpamHost;
-    const before = [...called.workloads.keys()];
+    const dialer = random.pick([1, 2]) as PeerName;
+    const fixture = start(random, 2, (host) => (host === dialer ? 1 : 0));
+    const { world, workloads } = fixture;
+    const listener = world.hosts.find(({ name }) => name !== dialer) as IpamHost;
+    const before = [...listener.workloads.keys()];
     world.link(1 as PeerName, 2 as PeerName);
-    watch(scene, 20 * SECOND, () => true);
-    assert.deepEqual([...called.workloads.keys()], before);
-    assert.equal(workloads.get(called.name)?.moved.size, 0);
-    assert.ok((workloads.get(caller)?.moved.size ?? 0) > 0, 'both began with the first address');
-    // What was lost is said again.
+    watch(fixture, 20 * SECOND, () => true);
+    assert.deepEqual([...listener.workloads.keys()], before);
+    assert.equal(workloads.get(listener.name)?.moved.size, 0);
+    assert.ok((workloads.get(dialer)?.moved.size ?? 0) > 0, 'both began with the first address');
+    // Stop dropping messages so that retransmissions get through.
     world.loss = 0;
     world.run(15 * SECOND);
     for (const host of world.up) {
@@ -115,66 +125,66 @@ test('of two hosts with workloads the one that calls gives its own other address
   });
 });
 
-test('two hosts exchange no data before they have one ring, however slow the network is', () => {
-  const scene = start(new SeededRandom(1), 2, (host) => (host === 1 ? 1 : 0));
-  const { world } = scene;
+test('two hosts exchange no traffic until they agree on a ring, even if messages are delayed', () => {
+  const fixture = start(new SeededRandom(1), 2, (host) => (host === 1 ? 1 : 0));
+  const { world } = fixture;
   world.loss = 1;
   world.link(1 as PeerName, 2 as PeerName);
-  watch(scene, 10 * SECOND, () => true);
+  watch(fixture, 10 * SECOND, () => true);
   world.loss = 0;
-  watch(scene, 5 * SECOND, () => true);
+  watch(fixture, 5 * SECOND, () => true);
   for (const host of world.up) {
-    assert.ok(scene.workloads.get(host.name)?.hasData);
+    assert.ok(fixture.workloads.get(host.name)?.hasData);
     assert.deepEqual(host.status().duplicates, [], 'over as soon as the addresses are replaced');
   }
 });
 
-test('three hosts that were alone are connected at about the same time', () => {
+test('three standalone hosts that connect almost simultaneously never share an address', () => {
   forSeeds(312_000, SEEDS, (random) => {
-    const scene = start(random, 3, () => random.pick([0, 1]));
-    const { world } = scene;
+    const fixture = start(random, 3, () => random.pick([0, 1]));
+    const { world } = fixture;
     const { loss } = world;
     world.link(1 as PeerName, 2 as PeerName);
-    // The first two may not have agreed when the third one comes.
+    // The first two hosts may not have agreed on a ring when the third connects.
     world.loss = random.pick([loss, 0.7]);
-    watch(scene, random.below(2 * SECOND), () => true);
+    watch(fixture, random.below(2 * SECOND), () => true);
     world.loss = loss;
     world.link(2 as PeerName, 3 as PeerName);
-    watch(scene, 20 * SECOND, () => true);
+    watch(fixture, 20 * SECOND, () => true);
     expectRest(world);
   });
 });
 
-test('of two hosts the one without workloads joins the other, whoever calls', () => {
+test('a host with workloads keeps its addresses when it merges with an empty host', () => {
   forSeeds(315_000, SEEDS, (random) => {
-    const [busy, caller] = [random.pick([1, 2]), random.pick([1, 2])];
-    const scene = start(random, 2, (host) => (host === caller ? 1 : 0));
-    const { world, workloads } = scene;
+    const [busy, dialer] = [random.pick([1, 2]), random.pick([1, 2])];
+    const fixture = start(random, 2, (host) => (host === dialer ? 1 : 0));
+    const { world, workloads } = fixture;
     const running = world.hosts.find(({ name }) => name === busy) as IpamHost;
     const empty = world.hosts.find((host) => host !== running) as IpamHost;
     for (const workload of [...empty.workloads.values()]) empty.release(workload);
     const before = [...running.workloads.keys()];
     world.link(1 as PeerName, 2 as PeerName);
-    watch(scene, 20 * SECOND, () => true);
+    watch(fixture, 20 * SECOND, () => true);
     assert.deepEqual([...running.workloads.keys()], before);
     assert.equal(workloads.get(running.name)?.moved.size, 0);
     expectRest(world);
   });
 });
 
-test('a host that joins a network of several changes its addresses, whoever calls', () => {
+test('an existing network keeps its addresses when a standalone host joins it', () => {
   forSeeds(320_000, SEEDS, (random) => {
-    const scene = start(random, 5, () => random.pick([0, 1]));
-    const { world, workloads } = scene;
+    const fixture = start(random, 5, () => random.pick([0, 1]));
+    const { world, workloads } = fixture;
     for (const name of [2, 3, 4]) {
       world.link(1 as PeerName, name as PeerName);
-      watch(scene, 12 * SECOND, () => false);
+      watch(fixture, 12 * SECOND, () => false);
     }
     const running = world.up.filter(({ name }) => name !== 5);
     const before = running.map((host) => [...host.workloads.keys()]);
     for (const own of workloads.values()) own.moved.clear();
     world.link(random.pick([1, 2, 3, 4]) as PeerName, 5 as PeerName);
-    watch(scene, 20 * SECOND, () => true);
+    watch(fixture, 20 * SECOND, () => true);
     assert.deepEqual(
       running.map((host) => [...host.workloads.keys()]),
       before,
@@ -184,13 +194,13 @@ test('a host that joins a network of several changes its addresses, whoever call
   });
 });
 
-test('a host that was removed, and returns after its addresses were given to others', () => {
+test('a removed host that returns renumbers only the workloads whose addresses were reassigned', () => {
   forSeeds(330_000, SEEDS, (random) => {
-    const scene = start(random, 4, () => 0);
-    const { world, workloads } = scene;
+    const fixture = start(random, 4, () => 0);
+    const { world, workloads } = fixture;
     for (const name of [2, 3, 4]) {
       world.link(1 as PeerName, name as PeerName);
-      watch(scene, 12 * SECOND, () => false);
+      watch(fixture, 12 * SECOND, () => false);
     }
     const away = random.pick(world.up);
     const others = world.up.filter((host) => host !== away);
@@ -201,7 +211,7 @@ test('a host that was removed, and returns after its addresses were given to oth
     world.run(65 * SECOND);
     random.pick(others).takeOver(away.name, true);
     world.run(15 * SECOND);
-    // Some of its addresses go to others, the rest are given back to it.
+    // Other hosts claim some of the removed host's addresses. The rest will be returned to it.
     for (const address of away.workloads.keys()) {
       if (random.chance(0.5)) random.pick(others).claim(address);
     }
@@ -211,27 +221,28 @@ test('a host that was removed, and returns after its addresses were given to oth
     workloads.get(away.name)?.moved.clear();
     if (!away.isUp) world.start(away);
     world.heal();
-    watch(scene, 20 * SECOND, () => true);
+    watch(fixture, 20 * SECOND, () => true);
     const kept = new Set(others.flatMap((host) => [...host.workloads.keys()]));
     assert.deepEqual(
       [...given].filter((address) => !kept.has(address)),
       [],
     );
     const moved = [...(workloads.get(away.name)?.moved.keys() ?? [])];
-    // A gift that was lost comes too late, as it would not by TCP.
+    // If a range transfer is lost, the host may renumber more workloads than necessary. Real TCP
+    // connections do not lose messages.
     const needed = world.loss === 0 ? moved : moved.filter((address) => given.has(address));
     assert.deepEqual(needed.sort(), taken.sort());
     expectRest(world);
   });
 });
 
-test('seven hosts after a power cut, one of which never returns', () => {
+test('hosts keep their addresses and can allocate after a power cut, even if one never returns', () => {
   forSeeds(340_000, Math.ceil(SEEDS / 3), (random) => {
-    const scene = start(random, 7, () => 0);
-    const { world, workloads } = scene;
+    const fixture = start(random, 7, () => 0);
+    const { world, workloads } = fixture;
     for (const name of [2, 3, 4, 5, 6, 7]) {
       world.link(1 as PeerName, name as PeerName);
-      watch(scene, 12 * SECOND, () => false);
+      watch(fixture, 12 * SECOND, () => false);
     }
     const before = new Map(world.up.map((host) => [host, [...host.workloads.keys()]]));
     const [dead, ...back] = [...world.up].sort(() => random.float() - 0.5) as [IpamHost, IpamHost];
@@ -242,7 +253,7 @@ test('seven hosts after a power cut, one of which never returns', () => {
       world.run(random.pick([10, 100, SECOND]), 10);
       world.start(host);
     }
-    watch(scene, 12 * SECOND, () => true);
+    watch(fixture, 12 * SECOND, () => true);
     for (const host of back) {
       assert.deepEqual([...host.workloads.keys()], before.get(host), 'every address as before');
       host.allocate();
@@ -258,7 +269,7 @@ test('seven hosts after a power cut, one of which never returns', () => {
     world.run(10 * 60 * SECOND, 5 * SECOND);
     const advised = advisedBy(random.pick(back));
     assert.equal(advised, formatPeerName(dead.name));
-    // Pasted on any host. Between hosts there is TCP.
+    // Run the suggested command on any host. Disable message loss, because real hosts use TCP.
     world.loss = 0;
     const user = random.pick(back);
     user.removeAsAdvised(advised as string);

@@ -1,6 +1,7 @@
 /**
- * The allocator's promise under faults: no address is owned twice, none is lost for ever, every
- * allocation that can succeed does. `SIM_SEED` repeats a run, `IPAM_SIM_SEEDS` sets how many.
+ * Tests the allocator's guarantees under fault injection: no address has two owners, no address is
+ * leaked, and every allocation that can succeed does. Set `SIM_SEED` to repeat a run, or
+ * `IPAM_SIM_SEEDS` to change the number of seeds.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -17,10 +18,15 @@ import { forSeeds, SeededRandom } from './world/seeded-random.js';
 const MINUTE = 60_000;
 const SEEDS = Number(process.env['IPAM_SIM_SEEDS'] ?? searchSize(4, 250));
 
-/** Merges that keep what is in use here, whatever others say: what the simulation must notice. */
+/**
+ * A deliberately broken merge rule that always keeps the local entry. The simulation must detect
+ * it.
+ */
 const BROKEN: IpamTuning = { ...DEFAULT_TUNING, resolve: () => 'keep' };
 
-/** Few addresses, so that hosts run out and ask each other. */
+/**
+ * Creates a network with a small range, so that hosts run out and request space from each other.
+ */
 function makeWorld(
   random: SeededRandom,
   hosts: number,
@@ -45,10 +51,10 @@ function makeWorld(
 }
 
 function useAddresses(world: IpamWorld, host: IpamHost, random: SeededRandom): void {
-  const dice = random.float();
+  const roll = random.float();
   const workloads = [...host.workloads.values()];
-  if (dice < 0.55) host.allocate();
-  else if (dice < 0.85 && workloads.length > 0) host.release(random.pick(workloads));
+  if (roll < 0.55) host.allocate();
+  else if (roll < 0.85 && workloads.length > 0) host.release(random.pick(workloads));
   else {
     const offset = 1 + random.below(world.addresses - 2);
     const address = (world.options.universe.address + offset) as Ipv4;
@@ -56,50 +62,50 @@ function useAddresses(world: IpamWorld, host: IpamHost, random: SeededRandom): v
   }
 }
 
-function disturb(world: IpamWorld, random: SeededRandom): void {
+function injectFault(world: IpamWorld, random: SeededRandom): void {
   const host = random.pick(world.hosts);
-  const dice = random.float();
+  const roll = random.float();
   if (host.dead) return;
-  if (dice < 0.3) {
+  if (roll < 0.3) {
     if (host.isUp) world.stop(host);
     else world.start(host);
-  } else if (dice < 0.5) {
+  } else if (roll < 0.5) {
     if (host.isUp) host.crashAfter = random.below(4);
-  } else if (dice < 0.7) world.split(random.pick([2, 2, 3]));
-  else if (dice < 0.9) world.heal();
+  } else if (roll < 0.7) world.split(random.pick([2, 2, 3]));
+  else if (roll < 0.9) world.heal();
   else if (!host.isUp) world.start(host);
 }
 
-function live(world: IpamWorld, random: SeededRandom, steps: number): void {
+function runRandomSteps(world: IpamWorld, random: SeededRandom, steps: number): void {
   for (let step = 0; step < steps; step++) {
     const { up } = world;
     if (up.length > 0) useAddresses(world, random.pick(up), random);
-    if (random.chance(0.15)) disturb(world, random);
+    if (random.chance(0.15)) injectFault(world, random);
     world.check();
     world.run(random.pick([20, 200, 2_000, 20_000]));
   }
 }
 
-test('crashes, restarts from disk, splits, loss and delay', () => {
+test('IPAM stays consistent through crashes, restarts, partitions, loss and delay', () => {
   forSeeds(40_000, SEEDS, (random) => {
     const world = makeWorld(random, random.pick([3, 3, 3, 4, 4, 5, 8]), null);
-    live(world, random, 40);
+    runRandomSteps(world, random, 40);
     expectNothingLost(world);
   });
 });
 
-test('thirty hosts', () => {
+test('IPAM stays consistent under random faults with thirty hosts', () => {
   forSeeds(50_000, Math.ceil(SEEDS / 100), (random) => {
     const world = makeWorld(random, 30, null);
-    live(world, random, 60);
+    runRandomSteps(world, random, 60);
     expectNothingLost(world);
   });
 });
 
-test('hosts that die for good, and are taken over by several others at once', () => {
+test("IPAM stays consistent when several hosts take over a dead host's ranges concurrently", () => {
   forSeeds(60_000, SEEDS, (random) => {
     const world = makeWorld(random, random.pick([3, 4, 5, 6]), null);
-    live(world, random, 25);
+    runRandomSteps(world, random, 25);
     world.heal();
     world.run(2 * MINUTE);
     const victim = random.pick(world.hosts);
@@ -110,7 +116,8 @@ test('hosts that die for good, and are taken over by several others at once', ()
       if (world.up.length > 0) random.pick(world.up).takeOver(victim.name);
       world.run(random.pick([0, 50, 1000, 15_000]));
     }
-    // It may come back after all, with the disk of then. Cut off from everybody it could not know.
+    // The host sometimes returns with its old state. Heal any partition first, because an isolated
+    // host could not learn of the takeover.
     if (random.chance(0.3)) {
       world.heal();
       victim.dead = false;
@@ -126,7 +133,7 @@ test('hosts that die for good, and are taken over by several others at once', ()
 
 function restoreOlderDisks(random: SeededRandom, tuning: IpamTuning): void {
   const world = makeWorld(random, random.pick([3, 4, 5]), null, tuning);
-  live(world, random, 25);
+  runRandomSteps(world, random, 25);
   world.heal();
   world.run(2 * MINUTE);
   for (let i = 0; i < 4; i++) {
@@ -143,11 +150,11 @@ function restoreOlderDisks(random: SeededRandom, tuning: IpamTuning): void {
   expectNothingLost(world);
 }
 
-test('hosts restored from an older disk', () => {
+test('IPAM stays consistent when hosts are restored from an old disk image', () => {
   forSeeds(70_000, SEEDS, (random) => restoreOlderDisks(random, DEFAULT_TUNING));
 });
 
-/** A host with addresses in use is taken over while it is down, and starts again. */
+/** Takes over the ranges of a stopped host that has addresses in use, then restarts the host. */
 function comeBack(random: SeededRandom, tuning: IpamTuning): void {
   const world = makeWorld(random, 3, null, tuning);
   world.loss = 0;
@@ -165,7 +172,7 @@ function comeBack(random: SeededRandom, tuning: IpamTuning): void {
   expectNothingLost(world);
 }
 
-test('a broken merge rule does not get through', () => {
+test('the IPAM simulation detects a broken merge rule', () => {
   forSeeds(75_000, searchSize(2, 10), (random) => {
     const seed = random.uint32();
     comeBack(new SeededRandom(seed), DEFAULT_TUNING);
@@ -174,10 +181,10 @@ test('a broken merge rule does not get through', () => {
   });
 });
 
-test('two hosts with one name and one disk, one of which goes away', () => {
+test('a host and its clone allocate no addresses while both are running', () => {
   forSeeds(77_000, Math.ceil(SEEDS / 2), (random) => {
     const world = makeWorld(random, random.pick([3, 4, 5]), random.pick([null, 5 * MINUTE]));
-    live(world, random, 25);
+    runRandomSteps(world, random, 25);
     world.heal();
     for (const host of world.hosts) if (!host.isUp) world.start(host);
     world.run(2 * MINUTE);
@@ -202,11 +209,11 @@ test('two hosts with one name and one disk, one of which goes away', () => {
   });
 });
 
-test('peers that take over by themselves, with splits longer than that takes', () => {
+test('automatic reclaim stays consistent when partitions outlast the reclaim timeout', () => {
   forSeeds(80_000, Math.ceil(SEEDS / 2), (random) => {
     const world = makeWorld(random, random.pick([3, 4, 5, 7]), 5 * MINUTE);
     for (let round = 0; round < 6; round++) {
-      live(world, random, 10);
+      runRandomSteps(world, random, 10);
       world.run(random.pick([MINUTE, 4 * MINUTE, 7 * MINUTE]), 15_000);
     }
     expectNothingLost(world);

@@ -1,6 +1,6 @@
 /**
- * What allocators do, step by step, against the transcripts in `test/golden/ipam/`: every message
- * and address with its time, and what the status of each host says in the end.
+ * Compares allocator behaviour with the transcripts in `test/golden/ipam/`. A transcript lists
+ * every message and allocation with its time, followed by each host's final status.
  *
  * @suite short
  */
@@ -38,7 +38,7 @@ function endOf(world: IpamWorld): string[] {
   return [...(journal ?? []), ...states];
 }
 
-test('three allocators vote, fill the range, give back, and take over from a dead one', () => {
+test('consensus, range exhaustion, release and takeover match the golden transcript', () => {
   const world = new IpamWorld({ ...IPAM, apart: true }, new SeededRandom(3));
   world.journal = [];
   const [a, b, c] = world.hosts as IpamHosts;
@@ -61,7 +61,7 @@ test('three allocators vote, fill the range, give back, and take over from a dea
   assertGolden('ipam/life', endOf(world));
 });
 
-test('two networks of allocators meet that have used the same addresses', () => {
+test('merging two networks with duplicate addresses matches the golden transcript', () => {
   const options = { ...IPAM, hosts: 4, apart: true, targets: () => 0, reclaimAfterMs: 5 * MINUTE };
   const world = new IpamWorld(options, new SeededRandom(4));
   world.journal = [];
@@ -87,10 +87,10 @@ test('two networks of allocators meet that have used the same addresses', () => 
   assertGolden('ipam/meeting', [...lines, ...endOf(world)]);
 });
 
-test('what `weave ipam check` says while something is wrong, and when it is over', () => {
+test('weave ipam check output during and after each problem matches the golden transcript', () => {
   const consensus = (peers: number | null): IpamInit => ({ mode: 'consensus', peers });
   const lines: string[] = [];
-  const say = (what: string, world: IpamWorld): void => {
+  const recordStatus = (what: string, world: IpamWorld): void => {
     lines.push(`== ${what}`);
     for (const host of world.up) {
       const { summary, held } = host.status();
@@ -105,43 +105,43 @@ test('what `weave ipam check` says while something is wrong, and when it is over
   const [alone, first] = start({ hosts: 1, init: () => consensus(3) });
   first?.allocate();
   alone.run(20 * SECOND);
-  say('one of three that vote', alone);
+  recordStatus('one of three that vote', alone);
   const [watching, observer] = start({ hosts: 1, init: () => ({ mode: 'observer' }) });
   observer?.allocate();
   watching.run(20 * SECOND);
-  say('an observer', watching);
+  recordStatus('an observer', watching);
   const universeOf = (host: PeerName): Cidr => parseCidr(`10.32.0.0/${26 + host}`);
   const [unlike, ...differing] = start({ hosts: 2, universeOf });
   for (const host of differing) host.allocate();
   unlike.run(20 * SECOND);
-  say('different ranges', unlike);
+  recordStatus('different ranges', unlike);
 
   const [world, a, b, c] = start({ reclaimAfterMs: 5 * MINUTE }) as [IpamWorld, ...IpamHosts];
   for (let i = 0; i < 9; i++) for (const host of world.hosts) host.allocate();
   world.run(3 * MINUTE);
-  const stranger = { address: parseIpv4('10.32.0.30'), mac: 0x0a0b_0c0d_0e0f as Mac };
-  b.allocator?.noteStranger(stranger, world.nowMs);
+  const unmanaged = { address: parseIpv4('10.32.0.30'), mac: 0x0a0b_0c0d_0e0f as Mac };
+  b.allocator?.noteStranger(unmanaged, world.nowMs);
   for (let i = 0; i < 4; i++) a.allocate();
   world.run(20 * SECOND);
-  say('nearly full, and a stranger', world);
+  recordStatus('nearly full, and a stranger', world);
   world.cutOff(c);
   a.claim(parseIpv4('10.32.0.25'));
   c.allocate();
   world.run(3 * MINUTE, 20 * SECOND);
-  say('cut off for three minutes', world);
+  recordStatus('cut off for three minutes', world);
   world.run(3 * MINUTE, 20 * SECOND);
-  say('cut off for six', world);
-  b.allocator?.forgetStranger(stranger.address, world.nowMs);
+  recordStatus('cut off for six', world);
+  b.allocator?.forgetStranger(unmanaged.address, world.nowMs);
   world.heal();
   world.run(MINUTE);
-  say('healed', world);
+  recordStatus('healed', world);
   world.clone(b);
   world.run(10 * SECOND);
-  say('b is there twice', world);
+  recordStatus('b is there twice', world);
   assertGolden('ipam/check', lines);
 });
 
-test('who may take over whose ranges, and who holds back after a start', () => {
+test('peer removal and allocation pauses after a restart match the golden transcript', () => {
   const world = new IpamWorld(IPAM, new SeededRandom(7));
   world.journal = [];
   const note = (): void => {

@@ -1,7 +1,7 @@
 /**
- * Networks however they were started: hosts that allocate all the time found one ring or several,
- * and meet while they do. Nothing is given twice by hosts in contact, one ring remains, and what
- * was given twice before is shown. `SIM_SEED` repeats a run, `IPAM_SIM_SEEDS` sets how many.
+ * Tests IPAM startup and ring merges while hosts allocate continuously. Connected hosts must never
+ * allocate the same address, they must converge on one ring, and earlier duplicates must be
+ * reported. Set `SIM_SEED` to repeat a run, or `IPAM_SIM_SEEDS` to change the number of seeds.
  *
  * @suite short
  */
@@ -40,7 +40,7 @@ function makeWorld(random: SeededRandom, options: Partial<IpamWorldOptions>): Ip
   );
 }
 
-/** Every host asks for an address every few moments, and gives some back. */
+/** Makes every host allocate and release addresses at random intervals. */
 function keepAllocating(world: IpamWorld, random: SeededRandom): void {
   const use = (): void => {
     if (world.isResting) return;
@@ -56,7 +56,7 @@ function keepAllocating(world: IpamWorld, random: SeededRandom): void {
   use();
 }
 
-/** Links come up one after the other, at moments that may fall into a vote. */
+/** Brings the links up at random times, possibly while consensus is in progress. */
 function linkSoon(
   world: IpamWorld,
   random: SeededRandom,
@@ -74,12 +74,14 @@ function startAll(world: IpamWorld, random: SeededRandom): void {
   }
 }
 
-/** All that must hold after contact is checked on the way, see IpamWorld.check. */
+/**
+ * Runs the simulation until it settles. `IpamWorld.check` verifies the invariants after each step.
+ */
 function finish(world: IpamWorld, random: SeededRandom): void {
   world.run(10 * SECOND, SECOND);
   world.run(40 * SECOND);
   world.isResting = true;
-  // Taking every address takes half of the time.
+  // Allocating every address doubles the run time, so do it for only some seeds.
   if (random.chance(0.2)) expectNothingLost(world);
   else expectRest(world);
 }
@@ -92,21 +94,17 @@ const chain = (count: number): [number, number][] =>
   Array.from({ length: count - 1 }, (_, i) => [i + 1, i + 2]);
 
 for (const hosts of [3, 4, 8]) {
-  simulate(
-    `${hosts} hosts, the first without peers and the others pointing to it`,
-    100_000,
-    (r) => {
-      const world = makeWorld(r, { hosts, targets: (host) => (host === 1 ? 0 : 1) });
-      startAll(world, r);
-      keepAllocating(world, r);
-      const others = Array.from({ length: hosts - 1 }, (_, i): [number, number] => [1, i + 2]);
-      linkSoon(world, r, others, 5_000);
-      finish(world, r);
-    },
-  );
+  simulate(`IPAM converges when ${hosts} hosts start in a star topology`, 100_000, (r) => {
+    const world = makeWorld(r, { hosts, targets: (host) => (host === 1 ? 0 : 1) });
+    startAll(world, r);
+    keepAllocating(world, r);
+    const others = Array.from({ length: hosts - 1 }, (_, i): [number, number] => [1, i + 2]);
+    linkSoon(world, r, others, 5_000);
+    finish(world, r);
+  });
 }
 
-simulate('a chain of four', 110_000, (random) => {
+simulate('IPAM converges when four hosts start in a chain', 110_000, (random) => {
   const targets = (host: PeerName): number => (host === 1 ? 0 : 1);
   const world = makeWorld(random, { hosts: 4, targets });
   startAll(world, random);
@@ -115,19 +113,23 @@ simulate('a chain of four', 110_000, (random) => {
   finish(world, random);
 });
 
-simulate('five hosts that name two others each', 120_000, (random) => {
-  const world = makeWorld(random, { hosts: 5, targets: () => 2 });
-  startAll(world, random);
-  keepAllocating(world, random);
-  const links = [1, 2, 3, 4, 5].flatMap((host): [number, number][] => [
-    [host, (host % 5) + 1],
-    [host, ((host + 1) % 5) + 1],
-  ]);
-  linkSoon(world, random, links, 4_000);
-  finish(world, random);
-});
+simulate(
+  'IPAM converges when five hosts each start with two configured peers',
+  120_000,
+  (random) => {
+    const world = makeWorld(random, { hosts: 5, targets: () => 2 });
+    startAll(world, random);
+    keepAllocating(world, random);
+    const links = [1, 2, 3, 4, 5].flatMap((host): [number, number][] => [
+      [host, (host % 5) + 1],
+      [host, ((host + 1) % 5) + 1],
+    ]);
+    linkSoon(world, random, links, 4_000);
+    finish(world, random);
+  },
+);
 
-simulate('clusters founded apart, connected while they allocate', 130_000, (random) => {
+simulate('two separate IPAM rings merge while hosts are allocating', 130_000, (random) => {
   const hosts = random.pick([2, 4, 6]);
   const world = makeWorld(random, { hosts, targets: () => 0 });
   startAll(world, random);
@@ -140,7 +142,7 @@ simulate('clusters founded apart, connected while they allocate', 130_000, (rand
   finish(world, random);
 });
 
-simulate('a network that starts with an original in it', 220_000, (random) => {
+simulate('IPAM converges when a new network includes a legacy peer', 220_000, (random) => {
   const hosts = random.pick([3, 4]);
   const originals = [1 + random.below(hosts)];
   const targets = (host: PeerName): number => (host === 1 ? 0 : 1);
@@ -152,7 +154,7 @@ simulate('a network that starts with an original in it', 220_000, (random) => {
   finish(world, random);
 });
 
-simulate('a network of ours meets an original with a ring of its own', 230_000, (random) => {
+simulate('a v3 network merges with a legacy peer that has its own ring', 230_000, (random) => {
   const world = makeWorld(random, { hosts: 4, targets: () => 0, originals: [4] });
   startAll(world, random);
   keepAllocating(world, random);
@@ -165,7 +167,7 @@ simulate('a network of ours meets an original with a ring of its own', 230_000, 
   finish(world, random);
 });
 
-simulate('three rings that meet, one after the other or at once', 140_000, (random) => {
+simulate('three separate IPAM rings merge sequentially or concurrently', 140_000, (random) => {
   const world = makeWorld(random, { hosts: 6, targets: () => 0 });
   startAll(world, random);
   keepAllocating(world, random);
@@ -182,7 +184,7 @@ simulate('three rings that meet, one after the other or at once', 140_000, (rand
   finish(world, random);
 });
 
-simulate('a first start cut in two', 150_000, (random) => {
+simulate('IPAM converges after a partition during the first start', 150_000, (random) => {
   const hosts = random.pick([4, 5, 6]);
   const world = makeWorld(random, { hosts, targets: () => random.pick([1, 2]) });
   startAll(world, random);
@@ -197,7 +199,7 @@ simulate('a first start cut in two', 150_000, (random) => {
   finish(world, random);
 });
 
-simulate('lists of seeds that differ', 160_000, (random) => {
+simulate('IPAM converges when hosts have different seed lists', 160_000, (random) => {
   const lists = random.pick([
     [seedsOf(1, 3), seedsOf(1, 3), seedsOf(1)],
     [seedsOf(1), seedsOf(2), seedsOf(3)],
@@ -212,7 +214,7 @@ simulate('lists of seeds that differ', 160_000, (random) => {
   finish(world, random);
 });
 
-simulate('hosts that were started with different ranges', 240_000, (random) => {
+simulate('hosts with different allocation ranges report a conflict', 240_000, (random) => {
   const ranges = ['10.32.0.0/25', '10.32.0.0/26', '10.32.0.32/27', '10.32.0.64/26'];
   const own = [1, 2, 3, 4].map(() => parseCidr(random.pick(ranges)));
   const universeOf = (host: PeerName): Cidr => own[host - 1] as Cidr;
@@ -220,7 +222,7 @@ simulate('hosts that were started with different ranges', 240_000, (random) => {
   startAll(world, random);
   keepAllocating(world, random);
   linkSoon(world, random, chain(4), 5_000);
-  // They stay apart, and say so.
+  // Hosts with different ranges must not merge their rings, and must report the conflict.
   world.run(10 * SECOND, SECOND);
   world.run(MINUTE);
   for (const host of world.up) {
@@ -231,62 +233,74 @@ simulate('hosts that were started with different ranges', 240_000, (random) => {
   }
 });
 
-simulate('numbers of peers that differ, and a cut', 170_000, (random) => {
-  const numbers = [2, 2, random.pick([2, 3, 4]), random.pick([1, 2, 5])];
-  const init = (_: readonly PeerName[], host: PeerName): IpamInit => ({
-    mode: 'consensus',
-    peers: numbers[host - 1] as number,
-  });
-  const world = makeWorld(random, { hosts: 4, init });
-  startAll(world, random);
-  keepAllocating(world, random);
-  linkSoon(world, random, [
-    [1, 2],
-    [3, 4],
-  ]);
-  world.run(random.pick([100, 10 * SECOND]));
-  linkSoon(world, random, [[2, 3]]);
-  finish(world, random);
-});
+simulate(
+  'IPAM converges after a partition when hosts expect different peer counts',
+  170_000,
+  (random) => {
+    const numbers = [2, 2, random.pick([2, 3, 4]), random.pick([1, 2, 5])];
+    const init = (_: readonly PeerName[], host: PeerName): IpamInit => ({
+      mode: 'consensus',
+      peers: numbers[host - 1] as number,
+    });
+    const world = makeWorld(random, { hosts: 4, init });
+    startAll(world, random);
+    keepAllocating(world, random);
+    linkSoon(world, random, [
+      [1, 2],
+      [3, 4],
+    ]);
+    world.run(random.pick([100, 10 * SECOND]));
+    linkSoon(world, random, [[2, 3]]);
+    finish(world, random);
+  },
+);
 
-simulate('restarts during the vote, with and without the disk', 180_000, (random) => {
-  const world = makeWorld(random, { hosts: 4, targets: (host) => (host === 1 ? 0 : 1) });
-  startAll(world, random);
-  keepAllocating(world, random);
-  linkSoon(world, random, chain(4), 300);
-  for (let i = 0; i < 5; i++) {
-    world.run(random.pick([3, 30, 300]), 100);
-    const host = random.pick(world.hosts);
-    if (!host.isUp) continue;
-    world.stop(host);
-    if (random.chance(0.3)) host.disk = null;
-    world.run(random.pick([1, 100]), 100);
-    world.start(host);
-  }
-  finish(world, random);
-});
+simulate(
+  'IPAM converges when hosts restart during consensus, with or without state',
+  180_000,
+  (random) => {
+    const world = makeWorld(random, { hosts: 4, targets: (host) => (host === 1 ? 0 : 1) });
+    startAll(world, random);
+    keepAllocating(world, random);
+    linkSoon(world, random, chain(4), 300);
+    for (let i = 0; i < 5; i++) {
+      world.run(random.pick([3, 30, 300]), 100);
+      const host = random.pick(world.hosts);
+      if (!host.isUp) continue;
+      world.stop(host);
+      if (random.chance(0.3)) host.disk = null;
+      world.run(random.pick([1, 100]), 100);
+      world.start(host);
+    }
+    finish(world, random);
+  },
+);
 
-simulate('a host that stands still while its ranges are taken over', 190_000, (random) => {
-  const world = makeWorld(random, { apart: false });
-  keepAllocating(world, random);
-  world.run(20 * SECOND);
-  const [sleeper, remover] = world.hosts as [IpamHost, IpamHost];
-  const before = new Set(sleeper.workloads.keys());
-  world.suspend(sleeper);
-  world.run(65 * SECOND);
-  remover.takeOver(sleeper.name);
-  world.run(35 * SECOND);
-  world.wake(sleeper);
-  // Nobody can tell it yet: it must not rely on what it believed.
-  for (let i = 0; i < 5; i++) sleeper.allocate();
-  world.run(random.pick([10, SECOND, 20 * SECOND]));
-  const given = [...sleeper.workloads.keys()].filter((address) => !before.has(address));
-  assert.deepEqual(given, []);
-  world.heal();
-  finish(world, random);
-});
+simulate(
+  'a resumed host does not allocate from ranges taken over while it was suspended',
+  190_000,
+  (random) => {
+    const world = makeWorld(random, { apart: false });
+    keepAllocating(world, random);
+    world.run(20 * SECOND);
+    const [sleeper, remover] = world.hosts as [IpamHost, IpamHost];
+    const before = new Set(sleeper.workloads.keys());
+    world.suspend(sleeper);
+    world.run(65 * SECOND);
+    remover.takeOver(sleeper.name);
+    world.run(35 * SECOND);
+    world.wake(sleeper);
+    // The resumed host is still isolated, so it must not allocate from its possibly stale ring.
+    for (let i = 0; i < 5; i++) sleeper.allocate();
+    world.run(random.pick([10, SECOND, 20 * SECOND]));
+    const given = [...sleeper.workloads.keys()].filter((address) => !before.has(address));
+    assert.deepEqual(given, []);
+    world.heal();
+    finish(world, random);
+  },
+);
 
-simulate('a host that is removed on both sides of a split, or lives behind it', 200_000, (r) => {
+simulate('IPAM converges after a host is forcibly removed during a partition', 200_000, (r) => {
   const world = makeWorld(r, { hosts: 5, apart: false });
   keepAllocating(world, r);
   world.run(3 * MINUTE);
@@ -303,47 +317,55 @@ simulate('a host that is removed on both sides of a split, or lives behind it', 
   finish(world, r);
 });
 
-simulate('disks of days ago while everybody allocates', 210_000, (random) => {
-  const world = makeWorld(random, { hosts: 4, apart: false, checksOwners: true });
-  keepAllocating(world, random);
-  for (let i = 0; i < 3; i++) {
-    world.run(20 * SECOND);
-    const host = random.pick(world.hosts);
-    // The one that knows best may be away.
-    const other = random.pick(world.hosts);
-    if (other !== host && random.chance(0.3)) world.cutOff(other);
-    const disk = random.pick([...host.oldDisks, host.disk, null]);
-    if (random.chance(0.5)) {
-      world.stop(host);
-      world.run(random.pick([10, 10 * SECOND]));
+simulate(
+  'a host restored from an old disk does not allocate from its stale ring',
+  210_000,
+  (random) => {
+    const world = makeWorld(random, { hosts: 4, apart: false, checksOwners: true });
+    keepAllocating(world, random);
+    for (let i = 0; i < 3; i++) {
+      world.run(20 * SECOND);
+      const host = random.pick(world.hosts);
+      // The host with the newest ring may be unreachable.
+      const other = random.pick(world.hosts);
+      if (other !== host && random.chance(0.3)) world.cutOff(other);
+      const disk = random.pick([...host.oldDisks, host.disk, null]);
+      if (random.chance(0.5)) {
+        world.stop(host);
+        world.run(random.pick([10, 10 * SECOND]));
+      }
+      host.disk = disk;
+      world.restart(host);
+      if (random.chance(0.5)) world.heal();
     }
-    host.disk = disk;
-    world.restart(host);
-    if (random.chance(0.5)) world.heal();
-  }
-  world.heal();
-  finish(world, random);
-});
+    world.heal();
+    finish(world, random);
+  },
+);
 
-// With the first seed, the message that names what is in use is lost.
-simulate('hosts that leave for good while their workloads still run', 250_018, (random) => {
-  const world = makeWorld(random, { hosts: 4, apart: false });
-  keepAllocating(world, random);
-  for (let i = 0; i < 3; i++) {
-    world.run(20 * SECOND);
-    const host = random.pick(world.hosts);
-    host.leave();
-    world.run(random.pick([10, 2 * SECOND]), 100);
-    world.kill(host);
-    world.run(random.pick([10, 10 * SECOND]));
-    host.dead = false;
-    host.disk = null;
-    world.start(host);
-  }
-  finish(world, random);
-});
+// The first seed is chosen so that the message listing the addresses in use is lost.
+simulate(
+  'IPAM stays consistent when hosts leave while their workloads are running',
+  250_018,
+  (random) => {
+    const world = makeWorld(random, { hosts: 4, apart: false });
+    keepAllocating(world, random);
+    for (let i = 0; i < 3; i++) {
+      world.run(20 * SECOND);
+      const host = random.pick(world.hosts);
+      host.leave();
+      world.run(random.pick([10, 2 * SECOND]), 100);
+      world.kill(host);
+      world.run(random.pick([10, 10 * SECOND]));
+      host.dead = false;
+      host.disk = null;
+      world.start(host);
+    }
+    finish(world, random);
+  },
+);
 
-test('the simulation notices what it is for', () => {
+test('the IPAM simulation detects conflicts when the range handshake is disabled', () => {
   const silent = { ...DEFAULT_TUNING, shakesHands: false };
   forSeeds(130_000, 5, (random) => {
     const world = makeWorld(random, { hosts: 2, targets: () => 0, tuning: silent });

@@ -1,6 +1,7 @@
 /**
- * A member that wants the addresses of other living hosts. It may say anything, to anybody, in its
- * own name: they keep their ranges, and go on to hand out addresses. `SIM_SEED` repeats a run.
+ * Tests a malicious member that tries to steal the ranges of running hosts. The attacker can send
+ * any message to any peer, but has only its own key. The victims must keep their ranges and
+ * continue to allocate. Set `SIM_SEED` to repeat a run.
  *
  * @suite short
  */
@@ -21,29 +22,32 @@ import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 
 const SECOND = 1_000;
 const SEEDS = Number(process.env['IPAM_SIM_SEEDS'] ?? searchSize(10, 500));
-const WAYS = ['gossip', 'broadcast', 'unicast'] as const;
+const DELIVERY_MODES = ['gossip', 'broadcast', 'unicast'] as const;
 const INVENTED = 99 as PeerName;
 
-interface Theft {
-  readonly thief: IpamHost;
+interface Attack {
+  readonly attacker: IpamHost;
   readonly victim: IpamHost;
-  /** By the victim. */
+  /** The ranges that the victim owns. */
   readonly owned: readonly AddressRange[];
-  /** Who is to own the range. */
-  readonly heir: PeerName;
+  /** The peer that the forged ring names as the new owner. */
+  readonly newOwner: PeerName;
   readonly version: (before: number) => number;
   readonly receivers: readonly IpamHost[];
-  /** What it signs besides: that it owns the range itself, or that the victim doesn't. */
-  readonly oath: 'honest' | 'greedy' | 'slander';
+  /**
+   * The signed range claim to attach: the attacker's real claim (`honest`), one that includes the
+   * victim's ranges (`greedy`), or an empty claim in the victim's name (`slander`).
+   */
+  readonly claimKind: 'honest' | 'greedy' | 'slander';
 }
 
-/** As the thief has it, but with all ranges of the victim, or a part of one, in other hands. */
+/** Returns the attacker's gossip state, altered to reassign all or part of the victim's ranges. */
 function forge(
-  { thief, victim, owned, heir, version, oath }: Theft,
+  { attacker, victim, owned, newOwner, version, claimKind }: Attack,
   keys: HostKeys,
   random: SeededRandom,
 ): GossipState {
-  const [payload] = thief.allocator?.completeState().encode() ?? [];
+  const [payload] = attacker.allocator?.completeState().encode() ?? [];
   const state = decodeState(payload as Uint8Array);
   const { ring, healing } = state;
   assert.ok(ring !== null && healing !== null);
@@ -52,37 +56,37 @@ function forge(
   const isWhole = random.chance(0.5) || ring.entries.some((entry) => entry.token === token);
   const claim = (entry: RingEntry): RingEntry => ({
     token: entry.token,
-    peer: heir,
+    peer: newOwner,
     free: 0,
     version: Math.min(version(entry.version), MAX_VERSION),
   });
-  const added = { token, peer: heir, version: version(0), free: 0 };
+  const added = { token, peer: newOwner, version: version(0), free: 0 };
   const entries = isWhole
     ? ring.entries.map((entry) => (entry.peer === victim.name ? claim(entry) : entry))
     : [...ring.entries, added].sort((a, b) => a.token - b.token).map((e) => ({ ...e, free: 0 }));
   const { word } = healing;
   assert.ok(word !== null);
-  const signatures = new Signatures(thief.name, { keys: keys.of(thief.name) });
+  const signatures = new Signatures(attacker.name, { keys: keys.of(attacker.name) });
   const later = { ...word, version: word.version + 1_000n };
-  const sworn = {
+  const claims = {
     honest: word,
     greedy: signatures.signWord({ ...later, owns: [...word.owns, ...owned] }),
     slander: signatures.signWord({ ...later, uid: BigInt(victim.starts), owns: [] }),
   };
-  const peer = oath === 'slander' ? victim.name : thief.name;
-  const forged = { ...healing, word: sworn[oath] };
+  const peer = claimKind === 'slander' ? victim.name : attacker.name;
+  const forged = { ...healing, word: claims[claimKind] };
   return { ...state, ring: { ...ring, peer, entries }, healing: forged };
 }
 
-function steal(world: IpamWorld, theft: Theft, random: SeededRandom): void {
-  const state = forge(theft, world.options.keys as HostKeys, random);
-  for (const { name } of theft.receivers) {
-    const speaker = theft.oath === 'slander' ? theft.victim.name : theft.thief.name;
-    world.forge(theft.thief.name, name, { state, way: random.pick(WAYS), speaker });
+function steal(world: IpamWorld, attack: Attack, random: SeededRandom): void {
+  const state = forge(attack, world.options.keys as HostKeys, random);
+  for (const { name } of attack.receivers) {
+    const speaker = attack.claimKind === 'slander' ? attack.victim.name : attack.attacker.name;
+    world.forge(attack.attacker.name, name, { state, way: random.pick(DELIVERY_MODES), speaker });
   }
 }
 
-/** With one host that is away for good. */
+/** Creates a network in which one host is permanently down. */
 function makeWorld(
   random: SeededRandom,
   options: Partial<IpamWorldOptions> = {},
@@ -109,21 +113,24 @@ function makeWorld(
   return { world, absent };
 }
 
-/** @param before what each honest host owned */
+/**
+ * Asserts that each honest host still owns its ranges, and that the other honest hosts agree.
+ * @param before The ranges that each host owned before the attack.
+ */
 function expectUnharmed(
   world: IpamWorld,
-  thief: IpamHost,
+  attacker: IpamHost,
   before: ReadonlyMap<IpamHost, string>,
 ): void {
   for (const host of world.up) {
-    if (host === thief) continue;
+    if (host === attacker) continue;
     assert.equal(showRanges(host), before.get(host) ?? '', `what host${host.name} owns`);
     assert.deepEqual(host.status().stranded, []);
     for (const other of world.up) {
       const { universe, entries } = other.status();
       const ring = { start: universe.address, end: 0, seeds: [], entries: entriesOf(entries) };
       for (const { start } of host.ownRanges(host.status())) {
-        if (other === thief) continue;
+        if (other === attacker) continue;
         const text = `host${other.name} about ${formatIpv4(start as Ipv4)}`;
         assert.equal(ownerIn(ring, start), host.name, text);
       }
@@ -139,35 +146,35 @@ const showRanges = (host: IpamHost): string =>
     .map(({ start, end }) => `${start}-${end}`)
     .join();
 
-test('a member that claims the ranges of a living host gets none of them', () => {
+test('a member cannot steal the ranges of a running host', () => {
   forSeeds(400_000, SEEDS, (random) => {
     const { world, absent } = makeWorld(random);
-    const [thief, victim, ...others] = [...world.up].sort(() => random.float() - 0.5);
-    assert.ok(thief !== undefined && victim !== undefined);
+    const [attacker, victim, ...others] = [...world.up].sort(() => random.float() - 0.5);
+    assert.ok(attacker !== undefined && victim !== undefined);
     const before = new Map(world.up.map((host) => [host, showRanges(host)]));
     const owned = victim.ownRanges(victim.status());
-    // It says what is forged here, and nothing else.
-    thief.isMute = random.chance(0.5);
+    // A muted attacker sends only the forged messages.
+    attacker.isMute = random.chance(0.5);
     for (let i = 0; i < 6; i++) {
-      const dice = random.float();
-      if (dice < 0.2) world.restart(victim);
-      else if (dice < 0.5) world.stop(victim);
-      if (!victim.isUp && !thief.isMute) thief.takeOver(victim.name, true);
+      const roll = random.float();
+      if (roll < 0.2) world.restart(victim);
+      else if (roll < 0.5) world.stop(victim);
+      if (!victim.isUp && !attacker.isMute) attacker.takeOver(victim.name, true);
       steal(
         world,
         {
-          thief,
+          attacker,
           victim,
           owned,
-          heir: random.pick([thief.name, thief.name, absent.name, INVENTED]),
-          version: random.pick<Theft['version']>([
+          newOwner: random.pick([attacker.name, attacker.name, absent.name, INVENTED]),
+          version: random.pick<Attack['version']>([
             (version) => version,
             (version) => version + 1,
             (version) => version + 2 ** 21,
             () => MAX_VERSION,
           ]),
           receivers: random.pick([[victim, ...others], others, others.slice(0, 1), [victim]]),
-          oath: random.pick(['honest', 'greedy', 'slander']),
+          claimKind: random.pick(['honest', 'greedy', 'slander']),
         },
         random,
       );
@@ -175,7 +182,7 @@ test('a member that claims the ranges of a living host gets none of them', () =>
       if (!victim.isUp) world.start(victim);
     }
     world.run(70 * SECOND);
-    expectUnharmed(world, thief, before);
+    expectUnharmed(world, attacker, before);
     const had = victim.workloads.size;
     victim.allocate();
     world.run(3 * SECOND);
@@ -186,71 +193,82 @@ test('a member that claims the ranges of a living host gets none of them', () =>
   });
 });
 
-test('a host that joins and hears the thief first soon knows better', () => {
+test('a new host that receives a forged ring first converges on the correct ring', () => {
   forSeeds(410_000, SEEDS, (random) => {
     const { world } = makeWorld(random);
-    const [thief, victim] = [...world.up].sort(() => random.float() - 0.5);
-    assert.ok(thief !== undefined && victim !== undefined);
+    const [attacker, victim] = [...world.up].sort(() => random.float() - 0.5);
+    assert.ok(attacker !== undefined && victim !== undefined);
     const before = new Map(world.up.map((host) => [host, showRanges(host)]));
-    const theft: Theft = {
-      thief,
+    const attack: Attack = {
+      attacker,
       victim,
-      heir: thief.name,
+      newOwner: attacker.name,
       version: () => MAX_VERSION,
       owned: victim.ownRanges(victim.status()),
       receivers: [],
-      oath: 'greedy',
+      claimKind: 'greedy',
     };
-    const state = forge(theft, world.options.keys as HostKeys, random);
-    thief.isMute = random.chance(0.5);
+    const state = forge(attack, world.options.keys as HostKeys, random);
+    attacker.isMute = random.chance(0.5);
     const newcomer = world.join((world.hosts.length + 1) as PeerName);
-    const forged = { state, way: 'gossip', speaker: thief.name } as const;
-    for (let i = 0; i < 5; i++) world.forge(thief.name, newcomer.name, forged);
-    // Copies of the ring are compared every 30 seconds, each with two others.
+    const forged = { state, way: 'gossip', speaker: attacker.name } as const;
+    for (let i = 0; i < 5; i++) world.forge(attacker.name, newcomer.name, forged);
+    // Each host gossips its ring to two peers every 30 seconds.
     world.run(150 * SECOND, 10 * SECOND);
-    expectUnharmed(world, thief, before);
+    expectUnharmed(world, attacker, before);
     newcomer.allocate();
     world.run(30 * SECOND);
     assert.equal(newcomer.workloads.size, 1);
   });
 });
 
-/** @param invented without keys, as originals; the thief also speaks for them */
-function foundRing(invented: readonly PeerName[], options: Partial<IpamWorldOptions> = {}): void {
+/**
+ * Has an attacker announce a new ring in which it owns everything, and asserts that no host adopts
+ * it.
+ * @param invented Fake peers that the attacker impersonates. They have no keys, like legacy peers.
+ */
+function announceForgedRing(
+  invented: readonly PeerName[],
+  options: Partial<IpamWorldOptions> = {},
+): void {
   forSeeds(420_000, SEEDS, (random) => {
     const { world } = makeWorld(random, options);
-    const thief = random.pick(world.up);
+    const attacker = random.pick(world.up);
     const before = new Map(world.up.map((host) => [host, showRanges(host)]));
-    const [payload] = thief.allocator?.completeState().encode() ?? [];
+    const [payload] = attacker.allocator?.completeState().encode() ?? [];
     const { ring, ...state } = decodeState(payload as Uint8Array);
     assert.ok(ring !== null);
-    const all = { token: ring.start, peer: thief.name, version: 1, free: 0 };
-    const founded = { ...ring, entries: [all], seeds: [thief.name] };
+    const all = { token: ring.start, peer: attacker.name, version: 1, free: 0 };
+    const founded = { ...ring, entries: [all], seeds: [attacker.name] };
     for (let i = 0; i < 60; i++) {
       const speaker = random.pick([
-        thief.name,
+        attacker.name,
         random.pick(world.up).name,
         invented[i % invented.length] as PeerName,
       ]);
-      // Originals have no keys, and their word about a ring counts.
+      // Sometimes omit the v3 fields to pose as a legacy peer, whose rings are accepted unsigned.
       const healing = random.chance(0.5) ? null : state.healing;
       const forged = { ...state, healing, ring: { ...founded, peer: speaker } };
       for (const { name } of world.up) {
-        world.forge(thief.name, name, { state: forged, way: random.pick(WAYS), speaker });
+        world.forge(attacker.name, name, {
+          state: forged,
+          way: random.pick(DELIVERY_MODES),
+          speaker,
+        });
       }
       world.run(50, 50);
     }
     world.run(10 * SECOND);
-    expectUnharmed(world, thief, before);
+    expectUnharmed(world, attacker, before);
   });
 }
 
-test('nobody adopts a ring that a member founds for itself, in whatever names it speaks', () => {
-  foundRing(Array.from({ length: 60 }, (_, i) => (1_000 + i) as PeerName));
+test('no host adopts a ring that an attacker creates, even under spoofed peer names', () => {
+  announceForgedRing(Array.from({ length: 60 }, (_, i) => (1_000 + i) as PeerName));
 });
 
-test('where Weave Net 2 is refused, nobody adopts the ring of one that is only invented', () => {
-  // More than there are hosts, so they would also win a vote.
+test('with legacy peers disabled, no host adopts a ring from a fake legacy peer', () => {
+  // The fake peers outnumber the real hosts, so they would also win a vote.
   const invented = Array.from({ length: 10 }, (_, i) => (1_000 + i) as PeerName);
-  foundRing(invented, { invented, refusesOriginals: true });
+  announceForgedRing(invented, { invented, refusesOriginals: true });
 });

@@ -1,6 +1,7 @@
 /**
- * 500 virtual machines on 20 hosts ask for addresses, move and come back, while hosts die: none
- * ever has the address of another, and each keeps its own. `SIM_SEED` repeats a run.
+ * Simulates 500 VMs on 20 hosts. The VMs request addresses by DHCP, migrate and restart while hosts
+ * fail. Each VM must keep its address, and no two VMs may share one. Set `SIM_SEED` to repeat a
+ * run.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -24,7 +25,7 @@ interface Machine {
   address: Ip | null;
 }
 
-class Scene {
+class Fixture {
   readonly world: IpamWorld;
   readonly machines: Machine[] = [];
   readonly #servers = new Map<IpamHost, DhcpServer>();
@@ -51,7 +52,7 @@ class Scene {
     return (allocator?.lookup(machineId(card), null) ?? []).map((one) => formatIpv4(one.address));
   }
 
-  /** A machine boots: it asks all hosts, as often as it needs to. */
+  /** Boots a VM, which broadcasts DHCPDISCOVER until it has an address. */
   boot(machine: Machine): void {
     this.#ask(machine, { type: DhcpType.discover, wanted: machine.address });
     this.world.after(5 * SECOND, () => {
@@ -107,14 +108,14 @@ class Scene {
     }
     if (action.type !== 'answer' || action.address === null) return;
     if (action.message.type === DhcpType.discover) {
-      const wish = { wanted: action.address, server: ownAddress(host) };
-      this.#ask(machine, { type: DhcpType.request, ...wish });
+      const requested = { wanted: action.address, server: ownAddress(host) };
+      this.#ask(machine, { type: DhcpType.request, ...requested });
       return;
     }
     this.use(machine, action.address);
   }
 
-  /** The card announces the address, which the host beside it hears. */
+  /** Simulates the VM announcing its address, which its current host then adopts. */
   use(machine: Machine, address: Ip): void {
     const { host, card } = machine;
     const isSame = machine.address === null || machine.address === address;
@@ -131,7 +132,7 @@ class Scene {
     this.checkAll();
   }
 
-  /** Another host hears that the machine is elsewhere. */
+  /** Releases the address on a host that the VM has moved away from. */
   #leave(host: IpamHost, machine: Machine, address: Ipv4): void {
     const ident = machineId(machine.card);
     if (host === machine.host || host.allocator?.holderOf(address) !== ident) return;
@@ -150,15 +151,15 @@ class Scene {
 
 const ownAddress = ({ name }: IpamHost): Ip => `192.0.2.${name}` as Ip;
 
-test('500 machines get addresses, move and survive their hosts', () => {
+test('500 VMs keep unique, stable addresses through migrations and host failures', () => {
   forSeeds(1, searchSize(1, 50), (random) => {
-    const scene = new Scene(random);
-    const { world, machines } = scene;
+    const fixture = new Fixture(random);
+    const { world, machines } = fixture;
     world.run(10 * SECOND);
     for (let index = 0; index < MACHINES; index++) {
       const machine = { card: (0x525400000000 + index) as Mac, host: random.pick(world.up) };
       machines.push({ ...machine, address: null });
-      world.after(random.below(20 * SECOND), () => scene.boot(machines[index] as Machine));
+      world.after(random.below(20 * SECOND), () => fixture.boot(machines[index] as Machine));
     }
     world.run(60 * SECOND, 15 * SECOND);
     assert.ok(machines.every(({ address }) => address !== null));
@@ -167,13 +168,13 @@ test('500 machines get addresses, move and survive their hosts', () => {
       if (round > 1) world.kill(lost);
       for (const machine of machines) {
         if (machine.host !== lost && !random.chance(0.1)) continue;
-        // A live migration, or a start elsewhere.
+        // Simulate either a live migration or a cold start on another host.
         machine.host = random.pick(world.up);
-        if (random.chance(0.5)) scene.use(machine, machine.address as Ip);
-        else scene.boot(machine);
+        if (random.chance(0.5)) fixture.use(machine, machine.address as Ip);
+        else fixture.boot(machine);
       }
       world.run(30 * SECOND, 15 * SECOND);
-      scene.checkAll();
+      fixture.checkAll();
     }
   });
 });

@@ -1,6 +1,7 @@
 /**
- * Many hosts behind routers of their own, and a public one: once all of them have exchanged frames,
- * the public host carries none. `npm run soak -- homes` does the same with real routers.
+ * Simulates many hosts, each behind its own NAT, and one public relay. Once every pair has
+ * exchanged frames, the relay must carry no more traffic. `npm run soak -- homes` runs the same
+ * scenario with real routers.
  *
  *   [h1: relay] ──┬── NAT ═ [h2]
  *                 ├── NAT ═ [h3]
@@ -17,7 +18,7 @@ import { addWorkloadHost } from './world/sim-workload.js';
 
 const SECOND = 1_000;
 
-test('the public host carries no unicast frames after ten seconds', () => {
+test('the relay carries no unicast frames once NATed hosts have communicated for 10 s', () => {
   forSeeds(1480, 1, (random) => {
     const network = new SimNetwork(random, { blockProbability: 0, cutsWrites: false });
     const { underlay } = network;

@@ -1,5 +1,6 @@
 /**
- * Who gets in, simulated: passwords, limits, own name, overlays, strangers, trust.
+ * Tests connection admission in a simulated mesh: passwords, ciphers, protocol versions,
+ * self-connections, overlays and trusted subnets.
  *
  * @suite short
  */
@@ -33,7 +34,7 @@ const only = (node: SimNode) => {
   return connections[0] as (typeof connections)[number];
 };
 
-test('without a password our routers speak protocol 2, and are told from Weave Net 2', () => {
+test('without a password, v3 peers use protocol 2 but can still be distinguished from legacy peers', () => {
   forSeeds(2990, 1, (random) => {
     for (const maxVersion of [2, 3] as const) {
       const { network, a } = pair(random, { password: null }, { password: null, maxVersion });
@@ -49,11 +50,11 @@ test('without a password our routers speak protocol 2, and are told from Weave N
 });
 
 for (const [what, left, right, text] of [
-  ['different passwords', 'one', 'two', /Unable to decrypt TCP msg|refused by the peer/],
-  ['a password on the called side only', 'one', null, /password|refused by the peer/],
-  ['a password on the calling side only', null, 'two', /password|refused by the peer/],
+  ['different passwords', 'one', 'two', /Unable to decrypt TCP msg/],
+  ['a password on the responder only', 'one', null, /password/],
+  ['a password on the initiator only', null, 'two', /password/],
 ] as const) {
-  test(`${what}: refused, and the status of both sides tells why`, () => {
+  test(`a connection with ${what} is refused, and both peers report the reason`, () => {
     forSeeds(3000, 4, (random) => {
       const passwordOf = (value: string | null) => (value === null ? null : utf8(value));
       const { network, a, b } = pair(
@@ -69,15 +70,15 @@ for (const [what, left, right, text] of [
         assert.match(lastError?.text ?? '', text);
         assert.equal(node.mesh.topology.peers.size, 1, 'nobody got in');
       }
-      // When the password is mended the old trouble goes away.
-      const mended = network.restart(b, { password: passwordOf(left) });
-      mended.connect([a]);
+      // The error clears once the password is corrected.
+      const corrected = network.restart(b, { password: passwordOf(left) });
+      corrected.connect([a]);
       network.runUntil(() => only(a).state === 'established', MINUTE, 'the right password');
     });
   });
 }
 
-test('with one password sessions are encrypted, and both overlays get the same key', () => {
+test('peers with the same password encrypt the session and derive the same overlay key', () => {
   forSeeds(3100, 3, (random) => {
     const password = utf8('wfvAwt7sj');
     const { network, a, b } = pair(random, { password }, { password });
@@ -92,7 +93,7 @@ test('with one password sessions are encrypted, and both overlays get the same k
   });
 });
 
-test("frames are in plaintext only if both ends trust each other's network", () => {
+test("frames are unencrypted only if both peers trust each other's subnet", () => {
   const trustedSubnets = [parseCidr('10.0.0.0/24')];
   for (const mutual of [true, false]) {
     forSeeds(3200, 2, (random) => {
@@ -109,14 +110,14 @@ test("frames are in plaintext only if both ends trust each other's network", () 
   }
 });
 
-test('both ends agree on a cipher, also with original routers and with protocol 1', () => {
+test('peers negotiate the best common cipher, including with protocols 1 and 2', () => {
   const password = utf8('p');
   for (const [left, right, cipher] of [
     [{}, {}, 'aes-256-gcm'],
     [{ ciphers: CIPHERS }, { ciphers: CIPHERS }, 'aegis-256'],
-    // A host without it.
+    // The second host does not support AEGIS.
     [{ ciphers: CIPHERS }, {}, 'aes-256-gcm'],
-    // What the original does: it announces nothing and has NaCl.
+    // Weave Net 2 advertises no ciphers and supports only NaCl.
     [{ ciphers: ['nacl'] }, {}, 'nacl'],
     [{ maxVersion: 2 }, {}, 'nacl'],
     [{ ciphers: ['nacl'], maxVersion: 2 }, {}, 'nacl'],
@@ -134,7 +135,7 @@ test('both ends agree on a cipher, also with original routers and with protocol 
   }
 });
 
-test('without a common cipher the peer is refused, and the status of both ends shows the reason', () => {
+test('a peer with no common cipher is refused, and both peers report the reason', () => {
   forSeeds(3270, 3, (random) => {
     const password = utf8('p');
     const strict = { password, ciphers: ['aes-256-gcm'] } as const;
@@ -147,16 +148,16 @@ test('without a common cipher the peer is refused, and the status of both ends s
       assert.equal(only(node).lastError?.code, 'no-common-cipher');
       assert.equal(node.mesh.topology.peers.size, 1, 'nobody got in');
     }
-    const mended = network.restart(b, { password });
-    mended.connect([a]);
+    const corrected = network.restart(b, { password });
+    corrected.connect([a]);
     network.runUntil(() => only(a).state === 'established', MINUTE, 'a cipher in common');
-    // Without a password there is nothing to agree on.
+    // Without a password, cipher settings are ignored.
     const clear = pair(random, { ciphers: ['aes-256-gcm'] }, { ciphers: ['nacl'] });
     clear.network.runUntil(() => isFullMesh([clear.a, clear.b]), MINUTE, 'connection');
   });
 });
 
-test('protocol 1 works without a password, and with one if no end has protocol 3', () => {
+test('protocol 1 is accepted without a password, or with one if neither peer supports protocol 3', () => {
   for (const [password, maxVersion] of [
     [null, 3],
     [utf8('p'), 2],
@@ -177,7 +178,7 @@ test('protocol 1 works without a password, and with one if no end has protocol 3
   });
 });
 
-test('the best common protocol is used, with a password and without', () => {
+test('peers negotiate the best common protocol version, with and without a password', () => {
   for (const [password, left, right, version] of [
     [utf8('p'), {}, {}, 3],
     [utf8('p'), { maxVersion: 2 }, {}, 2],
@@ -197,12 +198,12 @@ test('peers without a common protocol version are refused', () => {
   forSeeds(3350, 2, (random) => {
     const { network, a, b } = pair(random, { maxVersion: 1 }, { minVersion: 2 });
     network.run(5_000);
-    assert.match(only(b).lastError?.text ?? '', /version|refused by the peer/);
+    assert.match(only(b).lastError?.text ?? '', /version/);
     assert.equal(a.mesh.topology.peers.size, 1);
   });
 });
 
-test('our own address is called a few times an hour, and counts as no trouble', () => {
+test('a router retries its own address only a few times an hour and counts no terminations', () => {
   forSeeds(3500, 2, (random) => {
     const network = new SimNetwork(random);
     const [node] = network.addNodes(1) as [SimNode];
@@ -217,7 +218,7 @@ test('our own address is called a few times an hour, and counts as no trouble', 
   });
 });
 
-test('calls that somebody passed back for ten seconds keep nobody out afterwards', () => {
+test('peers connect normally after their connections were reflected back for 10 s', () => {
   forSeeds(3550, 4, (random) => {
     const password = utf8('p');
     const { network, a, b } = pair(random, { password }, { password });
@@ -229,7 +230,7 @@ test('calls that somebody passed back for ten seconds keep nobody out afterwards
   });
 });
 
-test('without a common overlay the peer is refused; of several, the best that works is used', () => {
+test('peers use the best working overlay, and refuse the connection if they have none in common', () => {
   forSeeds(3600, 2, (random) => {
     const refused = pair(random, { overlays: ['awsvpc'] }, { overlays: ['sleeve'] });
     refused.network.run(5_000);
@@ -255,7 +256,7 @@ test('without a common overlay the peer is refused; of several, the best that wo
   });
 });
 
-test('a call that had to wait does not end the connection that was made meanwhile', () => {
+test('a queued inbound connection does not replace a connection established in the meantime', () => {
   forSeeds(3650, 6, (random) => {
     const network = new SimNetwork(random);
     const [a, b] = network.addNodes(2, { password: utf8('p') }) as [SimNode, SimNode];
@@ -273,31 +274,31 @@ test('a call that had to wait does not end the connection that was made meanwhil
   });
 });
 
-test('with the protocol of originals a caller says no more than they do', () => {
+test('a protocol 2 initiator omits the Connections feature from its handshake', () => {
   for (const maxVersion of [2, 3] as const) {
     const network = new SimNetwork(new SeededRandom(1));
     const node = network.addNode({ name: 1 as SimNode['name'], maxVersion });
-    const said: Uint8Array[] = [];
-    const write = (bytes: Uint8Array): boolean => said.push(bytes) > 0;
+    const written: Uint8Array[] = [];
+    const write = (bytes: Uint8Array): boolean => written.push(bytes) > 0;
     node.sockets.set(7, { write, close: () => {}, breakOff: () => {} });
     const socket = { connId: 7, remoteAddr: '10.0.0.2:6783', localAddr: '10.0.0.1:1024' };
     node.input((nowMs) => node.mesh.handleDialed(socket, true, nowMs));
     const hello = Uint8Array.of(...utf8('weave'), 1, 2, 0);
     node.input((nowMs) => node.mesh.handleBytes(7, hello, nowMs));
-    const text = Buffer.concat(said).toString('latin1');
+    const text = Buffer.concat(written).toString('latin1');
     assert.match(text, /Overlays/);
-    // Some limit what they read before the password is proved.
+    // Some Weave Net 2 versions limit how much they read before authentication.
     assert.equal(text.includes('Connections'), maxVersion === 3);
   }
 });
 
-test("if UDP does not work, the connection ends with the overlay's reason", () => {
+test('a connection closes with a heartbeat timeout when UDP is blocked', () => {
   forSeeds(3700, 2, (random) => {
     const { network, a, b } = pair(random, {}, {});
     network.blockUdp(a, b);
     network.run(90_000);
     for (const node of [a, b]) {
-      // The next session is up already, with the same trouble ahead.
+      // The peers have already reconnected, and the new session will fail in the same way.
       const { state, lastError } = only(node);
       assert.equal(state, 'pending');
       assert.ok(lastError !== null);
@@ -307,7 +308,7 @@ test("if UDP does not work, the connection ends with the overlay's reason", () =
   });
 });
 
-test('connect --replace and forget change the targets, not the open connections', () => {
+test('connect --replace and forget change the targets without closing open connections', () => {
   forSeeds(3800, 2, (random) => {
     const network = new SimNetwork(random);
     const [a, b, c] = network.addNodes(3, { discovery: false }) as [SimNode, SimNode, SimNode];
@@ -329,7 +330,7 @@ test('connect --replace and forget change the targets, not the open connections'
   });
 });
 
-test('stop closes all sessions cleanly', () => {
+test('stopping the mesh closes all sessions cleanly and rejects new connections', () => {
   forSeeds(3900, 2, (random) => {
     const { network, a, b } = pair(random, {}, {});
     converge(network, [a, b], MINUTE);
@@ -343,7 +344,7 @@ test('stop closes all sessions cleanly', () => {
   });
 });
 
-test('a machine that was copied while it ran gets new keys at once', () => {
+test('a host that is cloned while running discards its session keys and reconnects', () => {
   forSeeds(3980, 6, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(4, { password: utf8('p') });

@@ -1,5 +1,6 @@
 /**
- * Many routers, simulated: whatever happened, they agree again once the network is quiet.
+ * Checks that simulated routers converge on the same topology after joins, crashes, restarts and
+ * partitions.
  *
  * @suite short
  */
@@ -19,7 +20,7 @@ import type { SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
 
-/** Everybody knows the first one; the rest is discovery. */
+/** Creates routers that each dial the first router and find the rest through discovery. */
 function star(random: SeededRandom, count: number): { network: SimNetwork; nodes: SimNode[] } {
   const network = new SimNetwork(random);
   const nodes = network.addNodes(count);
@@ -27,7 +28,7 @@ function star(random: SeededRandom, count: number): { network: SimNetwork; nodes
   return { network, nodes };
 }
 
-test('routers that all know one router form a full mesh and agree on the topology', () => {
+test('routers that share one bootstrap peer form a full mesh and agree on the topology', () => {
   forSeeds(100, 6, (random) => {
     const { network, nodes } = star(random, 2 + random.below(8));
     network.runUntil(() => isFullMesh(nodes) && isConverged(nodes), 2 * MINUTE, 'full mesh');
@@ -36,7 +37,7 @@ test('routers that all know one router form a full mesh and agree on the topolog
   });
 });
 
-test('routers that all dial each other end with one connection per pair', () => {
+test('routers that all dial each other end up with one connection per pair', () => {
   forSeeds(200, 6, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(5);
@@ -68,9 +69,9 @@ test('a chain without discovery relays all frames and gossip along one path', ()
   });
 });
 
-test('whenever a third router joins a chain, the first one reaches it within seconds', () => {
+test('a router has a route to a new peer two hops away within 3 s, regardless of join timing', () => {
   forSeeds(350, 2, (random) => {
-    // News of a peer may come before that of the link which leads to it.
+    // Vary the timing, because a peer's entry may arrive before the link that leads to it.
     for (let delayMs = 0; delayMs < 2_500; delayMs += 100) {
       const network = new SimNetwork(random, { maxLatencyMs: 2, blockProbability: 0 });
       const nodes = network.addNodes(3, { discovery: false });
@@ -83,7 +84,7 @@ test('whenever a third router joins a chain, the first one reaches it within sec
   });
 });
 
-test('random sparse networks with losses converge, and broadcasts arrive exactly once', () => {
+test('random sparse meshes converge after connection resets and deliver each broadcast once', () => {
   forSeeds(400, 8, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(3 + random.below(8), { discovery: false });
@@ -101,7 +102,7 @@ test('random sparse networks with losses converge, and broadcasts arrive exactly
   });
 });
 
-test('a partition splits the mesh, and it heals', () => {
+test('a partitioned mesh reconnects and exchanges missed gossip when the partition heals', () => {
   forSeeds(500, 4, (random) => {
     const { network, nodes } = star(random, 6);
     converge(network, nodes, 2 * MINUTE);
@@ -110,7 +111,7 @@ test('a partition splits the mesh, and it heals', () => {
     network.runUntil(() => isConverged(left) && isConverged(right), 4 * MINUTE, 'two halves');
     const peersGone = new Set((left[0] as SimNode).gone);
     assert.deepEqual(peersGone, new Set(right.map(({ name }) => name)));
-    // Each half learns something that the other will have to be told.
+    // Give each half some state that the other half must receive after the partition heals.
     left[0]?.sender().neighbours(wordsOf(left[0], 'left'));
     right[0]?.sender().neighbours(wordsOf(right[0], 'right'));
     network.run(5_000);
@@ -124,7 +125,7 @@ test('a partition splits the mesh, and it heals', () => {
   });
 });
 
-test('restarted routers with the same name can join again', () => {
+test('a restarted router can rejoin the mesh under the same name', () => {
   forSeeds(600, 5, (random) => {
     const { network, nodes } = star(random, 5);
     converge(network, nodes, 2 * MINUTE);
@@ -140,7 +141,7 @@ test('restarted routers with the same name can join again', () => {
   });
 });
 
-test('crashed routers are removed everywhere', () => {
+test("crashed routers are removed from every peer's topology", () => {
   forSeeds(700, 4, (random) => {
     const { network, nodes } = star(random, 6);
     converge(network, nodes, 2 * MINUTE);
@@ -154,7 +155,7 @@ test('crashed routers are removed everywhere', () => {
   });
 });
 
-test('conflicts of short ids are resolved', () => {
+test('short ID collisions are resolved in favour of the lowest peer name', () => {
   forSeeds(800, 5, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(5, { shortId: 7 });
@@ -185,7 +186,7 @@ test('while UDP is blocked, a pending connection carries gossip but no frames', 
   });
 });
 
-test('a stable mesh sends no updates', () => {
+test('the topology of an idle mesh stays unchanged for 30 minutes', () => {
   forSeeds(1000, 2, (random) => {
     const { network, nodes } = star(random, 6);
     network.runUntil(() => isFullMesh(nodes) && isConverged(nodes), 2 * MINUTE, 'full mesh');

@@ -1,6 +1,6 @@
 /**
- * What routers of a mesh do, step by step, against the transcripts in `test/golden/mesh/`: every
- * message with its time, and what the status of each host says in the end.
+ * Compares mesh behaviour with the transcripts in `test/golden/mesh/`. A transcript lists every
+ * message with its time, followed by each host's final status.
  *
  * @suite short
  */
@@ -25,7 +25,7 @@ for (const [name, password, maxVersion] of [
   ['protocol-2', utf8('secret'), 2],
   ['protocol-3', utf8('secret'), 3],
 ] as const) {
-  test(`two routers meet, gossip, lose each other and part: ${name}`, () => {
+  test(`connecting, gossiping and disconnecting match the golden transcript for ${name}`, () => {
     const network = new SimNetwork(new SeededRandom(1), { blockProbability: 0, cutsWrites: false });
     network.journal = [];
     const nodes = network.addNodes(2, { password, maxVersion });
@@ -45,8 +45,11 @@ for (const [name, password, maxVersion] of [
   });
 }
 
-/** What tells most: the common view of the topology, then of each host its own connections. */
-function briefOf(nodes: readonly SimNode[]): string[] {
+/**
+ * Summarises the shared topology, followed by each host's connections, routes, counters and
+ * warnings.
+ */
+function summarise(nodes: readonly SimNode[]): string[] {
   const [first] = nodes;
   const lines = first === undefined ? [] : viewOf(first).split('\n');
   for (const node of nodes) {
@@ -59,29 +62,29 @@ function briefOf(nodes: readonly SimNode[]): string[] {
   return lines;
 }
 
-test('seven routers: discovery, a partition, one that dies, one that comes back', () => {
+test('discovery, a partition, a crash and a restart among seven routers match the golden transcript', () => {
   const network = new SimNetwork(new SeededRandom(2));
   const nodes = network.addNodes(7, { eager: 4, connLimit: 5 });
   const lines: string[] = [];
-  const say = (what: string): void => void lines.push(`== ${what}`, ...briefOf(nodes));
+  const recordStatus = (what: string): void => void lines.push(`== ${what}`, ...summarise(nodes));
   for (const [i, node] of nodes.entries()) if (i > 0) node.connect([nodes[i >> 1] as SimNode]);
   network.run(3 * MINUTE);
-  say('a mesh');
+  recordStatus('a mesh');
   network.partition(nodes.slice(0, 3), nodes.slice(3));
   network.run(3 * MINUTE);
   network.heal();
   nodes.splice(5, 1)[0]?.kill();
   network.run(SECOND);
-  say('healed, without one');
+  recordStatus('healed, without one');
   const again = network.restart(nodes[1] as SimNode, { eager: 4 });
   nodes[1] = again;
   again.connect([nodes[0] as SimNode, nodes[4] as SimNode]);
   network.run(12 * MINUTE);
-  say('at rest');
+  recordStatus('at rest');
   assertGolden('mesh/seven', lines);
 });
 
-test('what users and the host do to a mesh of four', () => {
+test('user commands and host events in a four-router mesh match the golden transcript', () => {
   const network = new SimNetwork(new SeededRandom(5), { blockProbability: 0, cutsWrites: false });
   const password = utf8('one');
   const nodes = network.addNodes(4, { password, overlays: ['fastdp', 'sleeve'] });
@@ -94,7 +97,7 @@ test('what users and the host do to a mesh of four', () => {
     act();
     network.run(forMs);
     const steps = network.journal.filter((line) => !line.includes(' write '));
-    lines.push(`== ${what}`, ...steps, ...briefOf(nodes.filter(({ alive }) => alive)));
+    lines.push(`== ${what}`, ...steps, ...summarise(nodes.filter(({ alive }) => alive)));
   };
   act('a connection breaks, and one of its overlays', () => {
     a.sockets.values().next().value?.breakOff();
@@ -123,7 +126,7 @@ test('what users and the host do to a mesh of four', () => {
   assertGolden('mesh/commands', lines);
 });
 
-test('neighbours fall silent, and nobody tells of one of them for more than a day', () => {
+test('retries to unreachable neighbours over two days match the golden transcript', () => {
   const network = new SimNetwork(new SeededRandom(8), { blockProbability: 0, cutsWrites: false });
   const nodes = network.addNodes(3);
   const [a, b, c] = nodes as [SimNode, SimNode, SimNode];
@@ -135,7 +138,7 @@ test('neighbours fall silent, and nobody tells of one of them for more than a da
     network.journal = [];
     network.run(forMs);
     const steps = network.journal.filter((line) => !line.includes(' write '));
-    lines.push(`== ${what}`, ...steps, ...briefOf(nodes.filter(({ alive }) => alive)));
+    lines.push(`== ${what}`, ...steps, ...summarise(nodes.filter(({ alive }) => alive)));
   };
   network.partition([a], [b, c]);
   note('a is cut off', 3 * MINUTE);

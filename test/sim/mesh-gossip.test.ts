@@ -1,5 +1,6 @@
 /**
- * Gossip between simulated routers: channels, surrogates, broadcasts, unicasts, failures.
+ * Tests gossip between simulated routers: channels, surrogate channels, broadcasts, unicasts and
+ * errors.
  *
  * @suite short
  */
@@ -14,7 +15,7 @@ import type { SimNode, SimNodeOptions } from './world/sim-node.js';
 
 const MINUTE = 60_000;
 
-/** 1 - 2 - … - count, nobody dials anybody else. */
+/** Creates a chain of routers, 1 - 2 - … - count, with discovery disabled. */
 function chain(
   random: SeededRandom,
   count: number,
@@ -32,7 +33,7 @@ function chain(
   return { network, nodes };
 }
 
-test('gossip reaches all routers, also those that join later', () => {
+test('gossip reaches all routers, including those that join later', () => {
   forSeeds(2000, 4, (random) => {
     const { network, nodes } = chain(random, 5);
     const [first] = nodes as [SimNode];
@@ -47,7 +48,7 @@ test('gossip reaches all routers, also those that join later', () => {
   });
 });
 
-test('gossip broadcasts reach every router exactly once, also over slow connections', () => {
+test('gossip broadcasts reach every router exactly once, even over slow connections', () => {
   forSeeds(2100, 4, (random) => {
     const network = new SimNetwork(random, { blockProbability: 0.5 });
     const nodes = network.addNodes(8);
@@ -67,7 +68,7 @@ test('gossip broadcasts reach every router exactly once, also over slow connecti
   });
 });
 
-test('a router relays gossip of channels that it does not know', () => {
+test('a router relays gossip for channels that it does not implement', () => {
   forSeeds(2200, 4, (random) => {
     const { network, nodes } = chain(random, 4, (i) => ({
       channels: i === 1 || i === 2 ? [] : ['secret'],
@@ -82,7 +83,7 @@ test('a router relays gossip of channels that it does not know', () => {
     assert.deepEqual(there?.words, new Set(['one', 'two']));
     assert.deepEqual(there?.broadcasts, new Map([['two', 1]]));
     assert.deepEqual(there?.unicasts, [{ source: first.name, text: 'three' }]);
-    // Whole states keep coming every 30 s; surrogates must not let them circle in between.
+    // Full state is gossiped every 30 s. Surrogate channels must not make it loop between rounds.
     const before = first.status().counters['messages-received-tag-4'] ?? 0;
     network.run(2 * MINUTE);
     const after = first.status().counters['messages-received-tag-4'] ?? 0;
@@ -90,14 +91,14 @@ test('a router relays gossip of channels that it does not know', () => {
   });
 });
 
-test('unicasts without a route are refused, and no message loops', () => {
+test('a gossip unicast with no route is rejected or dropped without looping', () => {
   forSeeds(2300, 2, (random) => {
     const { network, nodes } = chain(random, 3);
     const [first, middle] = nodes as [SimNode, SimNode];
     assert.equal(first.sender().unicast(77 as SimNode['name'], utf8('x')), false);
     const [, , last] = nodes as [SimNode, SimNode, SimNode];
     last.kill();
-    // The first has not heard yet; the middle finds no way on.
+    // The first router still has a stale route, but the middle router cannot forward the message.
     assert.equal(first.sender().unicast(last.name, utf8('x')), true);
     network.run(5_000);
     const { counters } = middle.status();
@@ -106,7 +107,7 @@ test('unicasts without a route are refused, and no message loops', () => {
   });
 });
 
-test('gossip that a channel cannot use is counted, and the connection stays', () => {
+test('invalid gossip is counted as an error without closing the connection', () => {
   forSeeds(2400, 2, (random) => {
     const { network, nodes } = chain(random, 2);
     const [first, second] = nodes as [SimNode, SimNode];
@@ -124,7 +125,7 @@ test('gossip that a channel cannot use is counted, and the connection stays', ()
   });
 });
 
-test('many updates behind a blocked connection merge into few messages', () => {
+test('updates queued on a blocked connection are merged into a few messages', () => {
   forSeeds(2500, 2, (random) => {
     const network = new SimNetwork(random, { blockProbability: 1 });
     const nodes = network.addNodes(2);
@@ -141,7 +142,7 @@ test('many updates behind a blocked connection merge into few messages', () => {
   });
 });
 
-test('all leaves of a large star hear of a newcomer within seconds', () => {
+test('all leaves of a large star topology learn of a new peer within 5 s', () => {
   forSeeds(2900, 2, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(50, { discovery: false });
@@ -155,7 +156,7 @@ test('all leaves of a large star hear of a newcomer within seconds', () => {
   });
 });
 
-test('hosts that start together tell their news once, not one by one', () => {
+test('hosts that start simultaneously batch their topology updates', () => {
   forSeeds(2950, 2, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(20);

@@ -1,4 +1,7 @@
-/** More routers than connections: the mesh is one, whatever the limit and the order of joining. */
+/**
+ * Tests meshes with more routers than the connection limit. The mesh must stay connected for any
+ * limit and join order.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { searchSize } from '../support/thoroughness.js';
@@ -12,7 +15,10 @@ const MINUTE = 60_000;
 const linkCounts = (nodes: readonly SimNode[]): number[] =>
   nodes.map(({ mesh }) => mesh.topology.self.connections.size);
 
-/** Nobody is left out, nobody keeps more links than wanted, and then it is quiet. */
+/**
+ * Asserts that the mesh converges with every node within the connection limit, and then stays
+ * stable.
+ */
 function expectOneMesh(network: SimNetwork, nodes: readonly SimNode[], limit: number): void {
   const settled = (): boolean =>
     isConverged(nodes) && linkCounts(nodes).every((count) => count >= 1 && count <= limit);
@@ -24,7 +30,7 @@ function expectOneMesh(network: SimNetwork, nodes: readonly SimNode[], limit: nu
   assert.ok(Math.max(...ended) <= 4, `connections come and go: ${ended}`);
 }
 
-test('all hosts that call one at the same time get into the mesh', () => {
+test('all hosts join when more hosts than the connection limit dial one peer simultaneously', () => {
   forSeeds(4000, searchSize(2, 8), (random) => {
     const limit = 3 + random.below(6);
     const network = new SimNetwork(random);
@@ -34,7 +40,7 @@ test('all hosts that call one at the same time get into the mesh', () => {
   });
 });
 
-test('hosts that join one by one find no closed door', () => {
+test('hosts can join one at a time through peers that are at their connection limit', () => {
   forSeeds(4100, 4, (random) => {
     const limit = 3 + random.below(4);
     const network = new SimNetwork(random);
@@ -49,7 +55,7 @@ test('hosts that join one by one find no closed door', () => {
   });
 });
 
-test('when a fifth of the hosts dies, the others stay one mesh', () => {
+test('a mesh with a connection limit stays connected when a fifth of its hosts crash', () => {
   forSeeds(4200, searchSize(2, 8), (random) => {
     const limit = 4;
     const network = new SimNetwork(random);
@@ -63,7 +69,7 @@ test('when a fifth of the hosts dies, the others stay one mesh', () => {
   });
 });
 
-test('a hub without discovery keeps everybody, as there is no other way', () => {
+test('a hub exceeds its connection limit if it is the only path to its peers', () => {
   forSeeds(4300, 2, (random) => {
     const network = new SimNetwork(random);
     const nodes = network.addNodes(20, { connLimit: 5, discovery: false });
@@ -74,7 +80,7 @@ test('a hub without discovery keeps everybody, as there is no other way', () => 
   });
 });
 
-test('a router without discovery keeps to the limit where others have other ways', () => {
+test('a hub enforces its connection limit if its peers have other paths', () => {
   forSeeds(4400, 2, (random) => {
     const limit = 5;
     const network = new SimNetwork(random);

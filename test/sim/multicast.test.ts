@@ -1,7 +1,7 @@
 /**
- * Multicast groups in simulated meshes: thousands of joins and leaves while hosts restart, divide
- * and meet again. A host that needs a group gets it from all it is connected with, and nothing is
- * kept of hosts or listeners that have left.
+ * Tests multicast in simulated meshes, with thousands of joins and leaves during restarts and
+ * partitions. A subscribed host must receive the group from every reachable host, and no state may
+ * remain for departed hosts or listeners.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -20,20 +20,25 @@ import type { SimNode } from './world/sim-node.js';
 const MINUTE = 60_000;
 const GROUPS = Array.from({ length: 6 }, (_, i) => readGroup(Uint8Array.of(239, 1, 1, i), 0, 4));
 const WORKLOADS = [0xa, 0xb, 0xc] as Mac[];
-/** Until all others know: what is collected, and the way through the mesh. */
-const TOLD_MS = 400;
-/** If a message is lost: until the next comparison of digests, and its way. */
-const COMPARED_MS = 31_000;
+/** Time for a subscription to reach all hosts, including batching and propagation delays. */
+const ANNOUNCE_MS = 400;
+/**
+ * Time for a subscription to reach all hosts after a lost message, through the next digest
+ * comparison.
+ */
+const RESYNC_MS = 31_000;
 
-/** A router with workloads that speak IGMP. */
+/** A simulated router with workloads that use IGMP. */
 class Host {
   readonly node: SimNode;
-  /** What the data plane knows of others; no entry: everything. */
+  /**
+   * The group MAC addresses that each peer subscribes to. A peer with no entry receives all groups.
+   */
   readonly needs = new Map<PeerName, ReadonlySet<number>>();
-  /** When each group was joined first by those who still listen. */
+  /** The time since which each group has had at least one listener on this host. */
   readonly joinedMs = new Map<Group, number>();
   readonly table: MulticastTable;
-  /** Frames from workloads elsewhere, by their last byte. */
+  /** Number of frames received from remote workloads, keyed by the last byte of the frame. */
   readonly received = new Map<number, number>();
   readonly #path: DataPath | null;
   readonly #network: SimNetwork;
@@ -68,14 +73,17 @@ class Host {
     this.node.poll(this.table, 20);
   }
 
-  /** A workload joins, leaves or vanishes. */
+  /**
+   * Makes a random workload join or leave a group. Occasionally it first drops all of its groups
+   * without sending an IGMP leave.
+   */
   change(random: SeededRandom): void {
     const mac = random.pick(WORKLOADS);
     if (random.chance(0.05)) this.#listening.get(mac)?.clear();
     this.toggle(random.pick(GROUPS), mac);
   }
 
-  /** A workload joins or leaves. */
+  /** Makes the workload join the group, or leave it if it is already a member. */
   toggle(group: Group, mac = WORKLOADS[0] as Mac): void {
     const groups = this.#listening.get(mac) as Set<Group>;
     if (groups.delete(group)) this.#report(mac, group, true);
@@ -90,7 +98,7 @@ class Host {
     }
   }
 
-  /** @param mark 1 to 255 */
+  /** Sends a packet to the group, with `mark` (1 to 255) as its last byte. */
   send(group: Group, mark: number): void {
     const packet = ipv4Packet({ payloadBytes: 20, df: true });
     packet.set(groupBytes(group), 16);
@@ -108,7 +116,7 @@ class Host {
     );
   }
 
-  /** Some time later. */
+  /** Answers an IGMP query from each workload after a random delay. */
   #answer(about: Group | null): void {
     const { events, random } = this.#network;
     for (const [mac, groups] of this.#listening) {
@@ -127,8 +135,9 @@ class MulticastMesh {
   readonly #hasFrames: boolean;
 
   /**
-   * @param links pairs of hosts, counted from 0, that can speak to each other; null: all
-   * @param hasFrames hosts have data planes
+   * Creates a mesh and waits for it to converge.
+   * @param links Pairs of host indexes that can reach each other, or null if all hosts can.
+   * @param hasFrames Whether the hosts run real data planes.
    */
   constructor(
     random: SeededRandom,
@@ -160,7 +169,9 @@ class MulticastMesh {
     this.hosts[at] = this.#add(node.name);
   }
 
-  /** @param knownMs how long a listener may have to wait */
+  /**
+   * Asserts that every host forwards each group to the hosts that joined it at least `knownMs` ago.
+   */
   check(knownMs: number, hosts = this.hosts): void {
     const { nowMs } = this.network;
     for (const from of hosts) {
@@ -177,7 +188,7 @@ class MulticastMesh {
     }
   }
 
-  /** Others send exactly what is needed. */
+  /** Returns whether each host is sent exactly the groups that it has joined. */
   isLean(): boolean {
     return this.hosts.every((from) =>
       this.hosts.every(
@@ -200,19 +211,19 @@ class MulticastMesh {
   }
 }
 
-test('listeners get their groups within 0.4 s, and hosts without listeners get nothing', () => {
+test('listeners receive a multicast group within 400 ms of joining, and other hosts do not', () => {
   forSeeds(8000, searchSize(4, 20), (random) => {
     const mesh = new MulticastMesh(random, 5);
     for (let i = 0; i < 500; i++) {
       random.pick(mesh.hosts).change(random);
       mesh.network.run(random.below(1_500));
-      mesh.check(TOLD_MS);
+      mesh.check(ANNOUNCE_MS);
     }
     mesh.network.runUntil(() => mesh.isLean(), 5 * MINUTE, 'only what is needed');
   });
 });
 
-test('restarts, broken connections and partitions end no stream for long', () => {
+test('multicast recovers after restarts, connection resets and partitions', () => {
   forSeeds(8100, searchSize(6, 20), (random) => {
     const mesh = new MulticastMesh(random, 6);
     for (let round = 0; round < 10; round++) {
@@ -224,18 +235,18 @@ test('restarts, broken connections and partitions end no stream for long', () =>
         mesh.network.run(random.below(3_000));
         if (random.chance(0.1)) mesh.network.breakConnection();
         if (!isDivided && random.chance(0.1)) mesh.restart(random.below(mesh.hosts.length));
-        for (const half of isDivided ? [left, right] : [mesh.hosts]) mesh.check(COMPARED_MS, half);
+        for (const half of isDivided ? [left, right] : [mesh.hosts]) mesh.check(RESYNC_MS, half);
       }
       mesh.network.heal();
       converge(mesh.network, mesh.nodes, 5 * MINUTE);
-      mesh.network.run(COMPARED_MS);
-      mesh.check(COMPARED_MS);
+      mesh.network.run(RESYNC_MS);
+      mesh.check(RESYNC_MS);
     }
     mesh.network.runUntil(() => mesh.isLean(), 10 * MINUTE, 'only what is needed');
   });
 });
 
-test('a host that is back gets everything, whatever it needed before', () => {
+test('a restarted host receives all multicast groups until it announces its subscriptions', () => {
   forSeeds(8300, 4, (random) => {
     const mesh = new MulticastMesh(random, 5);
     assert.ok(mesh.isLean());
@@ -249,7 +260,7 @@ test('a host that is back gets everything, whatever it needed before', () => {
   });
 });
 
-test('nothing is kept of a host that has left', () => {
+test('multicast state for a host is removed when the host leaves', () => {
   forSeeds(8200, 2, (random) => {
     const mesh = new MulticastMesh(random, 4);
     for (let i = 0; i < 20; i++) random.pick(mesh.hosts).change(random);
@@ -271,7 +282,9 @@ test('nothing is kept of a host that has left', () => {
 });
 
 /**
- *   1 ── 2 ── 3 ── 4         5 and 6 hang on 2 and 3, and 1 is also linked with 5
+ * Links of a sparse mesh, as zero-based host indexes. In the diagram, hosts are numbered from 1.
+ *
+ *   1 ── 2 ── 3 ── 4         5 is linked to 1 and 2, and 6 is linked to 3
  */
 const SPARSE = [
   [0, 1],
@@ -282,13 +295,13 @@ const SPARSE = [
   [0, 4],
 ] as const;
 
-test('relays leave out branches without listeners, and no listener', () => {
+test('relays prune multicast branches without listeners and still reach every listener', () => {
   forSeeds(8400, 3, (random) => {
     const mesh = new MulticastMesh(random, 6, SPARSE);
     const G = GROUPS[0] as Group;
     const arrived = (from: number): string => {
       for (const { received } of mesh.hosts) received.clear();
-      // The first frame makes relays ask who is behind them.
+      // The first frame makes each relay compute its downstream hosts, so count only the second.
       for (const mark of [1, 2]) {
         mesh.hosts[from]?.send(G, mark);
         mesh.network.run(200);
@@ -298,41 +311,41 @@ test('relays leave out branches without listeners, and no listener', () => {
     const join = (at: number): void => mesh.hosts[at]?.toggle(G);
     assert.equal(arrived(0), '000000');
     join(3);
-    mesh.network.run(TOLD_MS);
+    mesh.network.run(ANNOUNCE_MS);
     assert.equal(arrived(0), '011100');
     assert.equal(arrived(5), '001100');
     join(4);
-    mesh.network.run(TOLD_MS);
+    mesh.network.run(ANNOUNCE_MS);
     assert.equal(arrived(0), '011110');
     assert.equal(arrived(3), '011010');
     join(3);
     mesh.network.run(3_000);
     assert.equal(arrived(0), '000010');
-    // A relay dies: what needs another way takes it, and hosts that have gone need nothing.
+    // Restart a relay. Traffic must be rerouted so that the remaining listeners still receive it.
     join(5);
-    mesh.network.run(TOLD_MS);
+    mesh.network.run(ANNOUNCE_MS);
     mesh.restart(1);
     mesh.network.run(3_000);
     assert.equal(arrived(0), '011011');
   });
 });
 
-test('when a relay dies, a listener misses hardly more of a stream than of broadcasts', () => {
+test('when a relay crashes, multicast recovers at most 500 ms later than broadcast', () => {
   forSeeds(8500, searchSize(6, 20), (random) => {
     const ring = Array.from({ length: 6 }, (_, i) => [i, (i + 1) % 6] as const);
     const mesh = new MulticastMesh(random, 6, ring);
     const [sender, near, , listener] = mesh.hosts as [Host, Host, Host, Host];
     const [G] = GROUPS as [Group];
-    const everybody = readGroup(Uint8Array.of(224, 0, 0, 251), 0, 4);
+    const floodedGroup = readGroup(Uint8Array.of(224, 0, 0, 251), 0, 4);
     listener.toggle(G);
-    mesh.network.run(TOLD_MS);
+    mesh.network.run(ANNOUNCE_MS);
     const silences = [0, 0];
     const heardMs = [mesh.network.nowMs, mesh.network.nowMs];
     for (let i = 0; i < 1_500; i++) {
       if (i === 100) near.node.kill();
       listener.received.clear();
       sender.send(G, 1);
-      sender.send(everybody, 2);
+      sender.send(floodedGroup, 2);
       mesh.network.run(20);
       for (const which of [0, 1] as const) {
         const { nowMs } = mesh.network;

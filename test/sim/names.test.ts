@@ -1,5 +1,6 @@
 /**
- * Names in simulated meshes: they converge through partitions, restarts and slow connections.
+ * Checks that DNS names converge in simulated meshes despite partitions, restarts and slow
+ * connections.
  *
  * @suite short
  */
@@ -18,7 +19,10 @@ import type { SimNode } from './world/sim-node.js';
 const MINUTE = 60_000;
 const HOSTNAMES = ['web', 'Web', 'db', 'a.sub', 'cache'].map((name) => `${name}.weave.local.`);
 
-/** A router with names; `names` of a router that dies goes on to be looked at, but not changed. */
+/**
+ * A router and its name registry. After the router is killed, `names` can still be read but no
+ * longer changes.
+ */
 interface Peer {
   node: SimNode;
   names: Names;
@@ -40,7 +44,7 @@ class NamesMesh {
     return this.peers[0] as Peer;
   }
 
-  /** One registration or removal somewhere. */
+  /** Registers or removes a random name on a random peer. */
   change(): void {
     const { names } = this.#random.pick(this.peers);
     const hostname = this.#random.pick(HOSTNAMES);
@@ -55,7 +59,7 @@ class NamesMesh {
     names.register(hostname, containerId, { type, data });
   }
 
-  /** The process dies and comes back without memory of its names. */
+  /** Kills a router and restarts it without its registered names. */
   restart(index: number): void {
     const { node } = this.peers[index] as Peer;
     node.kill();
@@ -64,15 +68,18 @@ class NamesMesh {
     peer.node.connect([this.first.node === node ? (this.peers[1] as Peer).node : this.first.node]);
   }
 
-  /** Everybody knows exactly what each peer says of itself. */
+  /**
+   * Returns whether every peer's table contains exactly the names that the peers have registered.
+   */
   agrees(peers: readonly Peer[] = this.peers): boolean {
-    const wanted = this.#said(peers.flatMap(({ names }) => [...names.own()].map(identityOf)));
+    const wanted = this.#serialise(peers.flatMap(({ names }) => [...names.own()].map(identityOf)));
     return peers.every(
-      ({ names }) => this.#said([...names.table.all()].filter(isLive).map(identityOf)) === wanted,
+      ({ names }) =>
+        this.#serialise([...names.table.all()].filter(isLive).map(identityOf)) === wanted,
     );
   }
 
-  #said(identities: readonly string[]): string {
+  #serialise(identities: readonly string[]): string {
     return [...identities].sort().join('\n');
   }
 
@@ -84,7 +91,7 @@ class NamesMesh {
 
 const nodesOf = (peers: readonly Peer[]): SimNode[] => peers.map(({ node }) => node);
 
-test('a name reaches all peers within a second', () => {
+test('a DNS name change reaches all peers within a second', () => {
   forSeeds(3000, 4, (random) => {
     const mesh = new NamesMesh(random, 5);
     converge(mesh.network, nodesOf(mesh.peers), 2 * MINUTE);
@@ -96,7 +103,7 @@ test('a name reaches all peers within a second', () => {
   });
 });
 
-test('both halves of a partition continue, and agree after it heals', () => {
+test('both sides of a partition keep updating DNS names and converge after it heals', () => {
   forSeeds(3100, 6, (random) => {
     const mesh = new NamesMesh(random, 6);
     converge(mesh.network, nodesOf(mesh.peers), 2 * MINUTE);
@@ -118,7 +125,7 @@ test('both halves of a partition continue, and agree after it heals', () => {
   });
 });
 
-test('after a restart without state, a peer removes its old names everywhere', () => {
+test('a peer that restarts without state has its old DNS names removed from all peers', () => {
   forSeeds(3200, 5, (random) => {
     const mesh = new NamesMesh(random, 4);
     converge(mesh.network, nodesOf(mesh.peers), 2 * MINUTE);
@@ -132,7 +139,7 @@ test('after a restart without state, a peer removes its old names everywhere', (
   });
 });
 
-test('the names of a crashed peer are removed within ten seconds', () => {
+test('the DNS names of a crashed peer are removed after the grace period', () => {
   forSeeds(3300, 4, (random) => {
     const mesh = new NamesMesh(random, 5);
     converge(mesh.network, nodesOf(mesh.peers), 2 * MINUTE);
@@ -144,7 +151,7 @@ test('the names of a crashed peer are removed within ten seconds', () => {
   });
 });
 
-test('tombstones expire and do not return from neighbours', () => {
+test('DNS tombstones expire and are not reintroduced by neighbours', () => {
   forSeeds(3400, 2, (random) => {
     const mesh = new NamesMesh(random, 4);
     converge(mesh.network, nodesOf(mesh.peers), 2 * MINUTE);

@@ -1,6 +1,6 @@
 /**
- * Two hosts with one peer name, simulated: copies of a disk, restored backups, restarts, divided
- * networks. One of the two keeps the name, and whoever had it loses nothing.
+ * Tests peer name collisions caused by cloned disks, restored backups, restarts and partitions. One
+ * host must keep the name, and the existing owner must not be disrupted.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -17,11 +17,14 @@ const MINUTE = 60_000;
 const COPY_IP = '10.0.9.1';
 const PASSWORD = utf8('wfvAwt7sj');
 
-/** Every other one has a password, so that copies have to prove that they are some. */
+/**
+ * Creates a network. Half of the networks have a password, so that clones must prove that they have
+ * the host key.
+ */
 const newNetwork = (random: SeededRandom): SimNetwork =>
   new SimNetwork(random, { password: random.chance(0.5) ? PASSWORD : null });
 
-/** A mesh in which everybody has run for a minute. */
+/** Creates a converged mesh that has been running for a minute. */
 function mesh(
   random: SeededRandom,
   count: number,
@@ -38,72 +41,78 @@ function mesh(
 const copyOf = (network: SimNetwork, node: SimNode, ip = COPY_IP): SimNode =>
   network.addNode({ name: node.name }, ip);
 
-/** Of a host that was installed with the same name. */
+/**
+ * Returns the membership state of a separately installed host with the same name but a different
+ * key.
+ */
 function withOtherKey({ name }: Pick<SimNode, 'name'>, key = 99): Members {
   const options = { hostKey: hostKeyOf(key as PeerName), password: networkPassword(PASSWORD) };
   return new Members({ name, ...options }, { random: new SeededRandom(key), wallMs: () => 0 });
 }
 
-/** What a host would notice of another one that takes its place. */
-const traces = (nodes: readonly SimNode[]): string =>
+/**
+ * Returns each node's topology version and connection IDs, which would change if a clone disrupted
+ * it.
+ */
+const snapshot = (nodes: readonly SimNode[]): string =>
   nodes
     .map(({ mesh, sockets }) => `${mesh.topology.self.version} ${[...sockets.keys()].join()}`)
     .join(';');
 
-test('a copy of a living host is refused before anybody sees it, and knows by whom', () => {
+test('a clone of a running host is refused without disrupting the mesh, and learns who owns the name', () => {
   forSeeds(7000, 12, (random) => {
     const { network, nodes } = mesh(random, 2 + random.below(5));
-    const [holder, ...others] = nodes as [SimNode, ...SimNode[]];
-    const before = traces(nodes);
-    const copy = copyOf(network, holder);
+    const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
+    const before = snapshot(nodes);
+    const copy = copyOf(network, owner);
     copy.connect(random.chance(0.5) ? others : [random.pick(others)]);
     network.runUntil(() => copy.lostTo !== null, 1_000, 'the copy to give up the name');
-    assert.equal(copy.lostTo?.nickname, `host${holder.name}`);
+    assert.equal(copy.lostTo?.nickname, `host${owner.name}`);
     assert.match(copy.lostTo?.address ?? '', /^10\.0\.0\.1:/);
     network.run(MINUTE);
-    assert.equal(traces(nodes), before, 'no link and no session has changed');
-    assert.equal(holder.lostTo, null);
+    assert.equal(snapshot(nodes), before, 'no link and no session has changed');
+    assert.equal(owner.lostTo, null);
   });
 });
 
-test('a copy of the disk, key and password included, is told apart from a busy host', () => {
+test('a slow host keeps its peer name when a clone with the same key and password connects', () => {
   forSeeds(7050, 6, (random) => {
     let lagMs = 0;
     const { network, nodes } = mesh(random, 4, { password: PASSWORD, lagMs: () => lagMs });
-    const [holder, ...others] = nodes as [SimNode, ...SimNode[]];
+    const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
     lagMs = random.below(1_500);
-    const copy = network.addNode({ name: holder.name, password: PASSWORD }, COPY_IP);
+    const copy = network.addNode({ name: owner.name, password: PASSWORD }, COPY_IP);
     copy.connect(others);
     network.runUntil(() => copy.lostTo !== null, 20_000, 'the copy to give up the name');
     lagMs = 0;
     network.run(MINUTE);
-    assert.equal(holder.lostTo, null);
+    assert.equal(owner.lostTo, null);
     assert.ok(isFullMesh(nodes));
   });
 });
 
-test('a copy that calls the host itself, or a router that reaches it through others, loses', () => {
+test('a clone loses the peer name whether it dials the owner or a distant peer', () => {
   forSeeds(7100, 20, (random) => {
     const { network, nodes } = mesh(random, 4, { discovery: false });
-    const [holder] = nodes as [SimNode];
-    const before = traces(nodes);
-    const copy = copyOf(network, holder);
-    copy.connect([random.pick([holder, nodes[3] as SimNode])]);
+    const [owner] = nodes as [SimNode];
+    const before = snapshot(nodes);
+    const copy = copyOf(network, owner);
+    copy.connect([random.pick([owner, nodes[3] as SimNode])]);
     network.runUntil(() => copy.lostTo !== null, 1_000, 'the copy to give up the name');
     network.run(MINUTE);
-    assert.equal(traces(nodes), before);
+    assert.equal(snapshot(nodes), before);
   });
 });
 
-test('of two lone hosts with one name, the one that has run longer keeps it', () => {
+test('when two standalone hosts share a peer name, the one with the longer uptime keeps it', () => {
   forSeeds(7200, 10, (random) => {
     const network = newNetwork(random);
     const older = network.addNode({ name: 1 as PeerName });
     network.run(random.below(10 * MINUTE));
     const younger = copyOf(network, older);
     network.run(3_000 + random.below(10_000));
-    const [caller, called] = random.chance(0.5) ? [older, younger] : [younger, older];
-    caller.connect([called]);
+    const [dialer, listener] = random.chance(0.5) ? [older, younger] : [younger, older];
+    dialer.connect([listener]);
     const loser = network.nowMs > 20_000 ? younger : null;
     network.runUntil(() => older.lostTo !== null || younger.lostTo !== null, 5_000, 'a decision');
     network.run(MINUTE);
@@ -112,7 +121,7 @@ test('of two lone hosts with one name, the one that has run longer keeps it', ()
   });
 });
 
-test('one loses the name also if one of the two speaks only the protocol of an original', () => {
+test('a peer name collision is resolved when one of the hosts supports only protocol 2', () => {
   forSeeds(7230, 10, (random) => {
     const network = newNetwork(random);
     const name = 1 as PeerName;
@@ -127,7 +136,7 @@ test('one loses the name also if one of the two speaks only the protocol of an o
   });
 });
 
-test('of two copies of a running machine, memory included, one loses the name', () => {
+test('a clone made from a memory snapshot loses the peer name to the running host', () => {
   forSeeds(7250, 10, (random) => {
     const { network, nodes } = mesh(random, 3);
     const [original, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -142,7 +151,7 @@ test('of two copies of a running machine, memory included, one loses the name', 
   });
 });
 
-test('after a restart a host has its name at once, whatever its neighbours still believe', () => {
+test('a restarted host regains its peer name immediately, even if neighbours have stale state', () => {
   forSeeds(7300, 10, (random) => {
     const { network, nodes } = mesh(random, 2 + random.below(5));
     const [, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -159,7 +168,7 @@ test('after a restart a host has its name at once, whatever its neighbours still
   });
 });
 
-test('a restored host takes the place of one that has lost its power', () => {
+test('a host restored from backup takes over the peer name of a host that lost power', () => {
   forSeeds(7400, 10, (random) => {
     const { network, nodes } = mesh(random, 2 + random.below(4));
     const [dead, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -172,91 +181,91 @@ test('a restored host takes the place of one that has lost its power', () => {
   });
 });
 
-test('if only originals are between them, one of the two loses the name within seconds', () => {
+test('a clone loses the peer name within 15 s when only legacy peers connect it to the owner', () => {
   forSeeds(7500, 20, (random) => {
     const network = newNetwork(random);
     const original = { maxVersion: 2, discovery: false } as const;
     const [a, b] = network.addNodes(2, original) as [SimNode, SimNode];
-    const holder = network.addNode({ name: 9 as PeerName, discovery: false });
+    const owner = network.addNode({ name: 9 as PeerName, discovery: false });
     a.connect([b]);
-    holder.connect([a]);
-    converge(network, [a, b, holder], MINUTE);
+    owner.connect([a]);
+    converge(network, [a, b, owner], MINUTE);
     network.run(MINUTE);
-    const copy = network.addNode({ name: holder.name, discovery: false }, COPY_IP);
+    const copy = network.addNode({ name: owner.name, discovery: false }, COPY_IP);
     copy.connect([b]);
     network.runUntil(() => copy.lostTo !== null, 15_000, 'the copy to give up the name');
     network.run(MINUTE);
-    assert.equal(holder.lostTo, null);
-    assert.ok(isConverged([a, b, holder]), network.describe());
+    assert.equal(owner.lostTo, null);
+    assert.ok(isConverged([a, b, owner]), network.describe());
   });
 });
 
-test('of two hosts that know the same original only, the older one stays', () => {
+test('the older host keeps its peer name when it and its clone connect to the same legacy peer', () => {
   forSeeds(7560, 10, (random) => {
     const network = newNetwork(random);
     const hub = network.addNode({ name: 1 as PeerName, maxVersion: 2, discovery: false });
-    const holder = network.addNode({ name: 9 as PeerName, discovery: false });
-    holder.connect([hub]);
-    converge(network, [hub, holder], MINUTE);
+    const owner = network.addNode({ name: 9 as PeerName, discovery: false });
+    owner.connect([hub]);
+    converge(network, [hub, owner], MINUTE);
     network.run(15 * MINUTE);
-    const copy = network.addNode({ name: holder.name, discovery: false }, COPY_IP);
+    const copy = network.addNode({ name: owner.name, discovery: false }, COPY_IP);
     copy.connect([hub]);
     network.run(10 * MINUTE);
-    assert.equal(holder.lostTo, null);
-    converge(network, [hub, holder], MINUTE);
+    assert.equal(owner.lostTo, null);
+    converge(network, [hub, owner], MINUTE);
     const isRefused = copy.status().connections.every(({ state }) => state !== 'established');
     assert.ok(copy.lostTo !== null || isRefused, 'the copy has no connection');
   });
 });
 
-test('of several copies that start at the same moment, one keeps the name', () => {
+test('exactly one of several clones that start simultaneously keeps the peer name', () => {
   forSeeds(7580, 10, (random) => {
     const { network, nodes } = mesh(random, 4);
     const name = 9 as PeerName;
     const copies = [1, 2, 3].map((i) => network.addNode({ name }, `10.0.9.${i}`));
     for (const copy of copies) copy.connect([random.pick(nodes), random.pick(copies)]);
-    const holders = (): SimNode[] => copies.filter(({ lostTo }) => lostTo === null);
-    network.runUntil(() => holders().length === 1, 30_000, 'a single holder');
-    converge(network, [...nodes, ...holders()], MINUTE);
+    const owners = (): SimNode[] => copies.filter(({ lostTo }) => lostTo === null);
+    network.runUntil(() => owners().length === 1, 30_000, 'a single holder');
+    converge(network, [...nodes, ...owners()], MINUTE);
   });
 });
 
-test('halves of a network that each have such a host keep one of the two', () => {
+test('a clone started during a partition loses the peer name when the partition heals', () => {
   forSeeds(7600, 8, (random) => {
     const { network, nodes } = mesh(random, 6);
-    const [holder, ...others] = nodes as [SimNode, ...SimNode[]];
+    const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
     const [left, right] = [others.slice(0, 2), others.slice(2)];
-    network.partition([holder, ...left], right);
+    network.partition([owner, ...left], right);
     network.run(3 * MINUTE);
-    const copy = copyOf(network, holder);
-    network.partition([copy], [holder, ...left]);
+    const copy = copyOf(network, owner);
+    network.partition([copy], [owner, ...left]);
     copy.connect(right);
     network.run(MINUTE + random.below(10 * MINUTE));
     assert.equal(copy.lostTo, null);
     network.heal();
     network.runUntil(() => copy.lostTo !== null, 2 * MINUTE, 'the copy to give up the name');
     network.run(MINUTE);
-    assert.equal(holder.lostTo, null);
+    assert.equal(owner.lostTo, null);
     converge(network, nodes, 5 * MINUTE);
   });
 });
 
-test('a new host with another key leaves the name of a living one within seconds', () => {
+test("a new host with a different key gives up a running host's peer name within 30 s", () => {
   forSeeds(7610, 6, (random) => {
     const { network, nodes } = mesh(random, 4, { password: PASSWORD });
-    const [holder, ...others] = nodes as [SimNode, ...SimNode[]];
-    const newcomer = network.addNode({ name: holder.name, members: withOtherKey(holder) }, COPY_IP);
+    const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
+    const newcomer = network.addNode({ name: owner.name, members: withOtherKey(owner) }, COPY_IP);
     newcomer.connect(random.chance(0.5) ? others : [random.pick(nodes)]);
     network.runUntil(() => newcomer.lostTo !== null, 30_000, 'the newcomer to give up the name');
     network.run(MINUTE);
-    assert.equal(holder.lostTo, null);
+    assert.equal(owner.lostTo, null);
     assert.ok(isFullMesh(nodes));
   });
 });
 
-test('a host that was installed again has its name within seconds, before others miss it', () => {
+test('a reinstalled host regains its peer name within 15 s, before its old connections time out', () => {
   forSeeds(7615, 6, (random) => {
-    // A chain: most hear of it by others.
+    // Use a chain, so that most peers learn of the reinstalled host indirectly.
     const { network, nodes } = mesh(random, 6, { password: PASSWORD, discovery: false });
     const [dead, ...others] = nodes as [SimNode, ...SimNode[]];
     dead.losePower();
@@ -273,7 +282,7 @@ test('a host that was installed again has its name within seconds, before others
   });
 });
 
-test('of several new hosts with one name and different keys, one keeps it at most', () => {
+test('at most one of several new hosts with different keys keeps a shared peer name', () => {
   forSeeds(7617, 10, (random) => {
     const { network, nodes } = mesh(random, 4, { password: PASSWORD });
     const name = 9 as PeerName;
@@ -281,54 +290,56 @@ test('of several new hosts with one name and different keys, one keeps it at mos
       network.addNode({ name, members: withOtherKey({ name }, 90 + i) }, `10.0.9.${i}`),
     );
     for (const clone of clones) clone.connect([random.pick(nodes)]);
-    const holders = (): SimNode[] => clones.filter(({ lostTo }) => lostTo === null);
-    network.runUntil(() => holders().length <= 1, 30_000, 'a single holder');
-    // In one of fifty cases each yields to another one. All have other names then: as good.
+    const owners = (): SimNode[] => clones.filter(({ lostTo }) => lostTo === null);
+    network.runUntil(() => owners().length <= 1, 30_000, 'a single holder');
+    // In about 2% of runs, every host gives up the name. That is acceptable, because each then
+    // picks a new name.
     network.run(MINUTE);
-    converge(network, [...nodes, ...holders()], MINUTE);
+    converge(network, [...nodes, ...owners()], MINUTE);
   });
 });
 
-test('of two hosts with one name and different keys, one keeps it, however old they are', () => {
+test('one of two long-running hosts with different keys keeps a shared name after a partition heals', () => {
   forSeeds(7620, 3, (random) => {
     const { network, nodes } = mesh(random, 5, { password: PASSWORD });
-    const [holder, ...others] = nodes as [SimNode, ...SimNode[]];
+    const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
     const [left, right] = [others.slice(0, 2), others.slice(2)];
-    network.partition([holder, ...left], right);
-    const other = network.addNode({ name: holder.name, members: withOtherKey(holder) }, COPY_IP);
-    network.partition([other], [holder, ...left]);
+    network.partition([owner, ...left], right);
+    const other = network.addNode({ name: owner.name, members: withOtherKey(owner) }, COPY_IP);
+    network.partition([other], [owner, ...left]);
     other.connect(right);
     network.run(30 * MINUTE);
     network.heal();
-    const holders = (): SimNode[] => [holder, other].filter(({ lostTo }) => lostTo === null);
-    network.runUntil(() => holders().length < 2, 3 * MINUTE, 'one to give up the name');
-    converge(network, [...others, ...holders()], 5 * MINUTE);
-    assert.equal(holders().length, 1);
+    const owners = (): SimNode[] => [owner, other].filter(({ lostTo }) => lostTo === null);
+    network.runUntil(() => owners().length < 2, 3 * MINUTE, 'one to give up the name');
+    converge(network, [...others, ...owners()], 5 * MINUTE);
+    assert.equal(owners().length, 1);
   });
 });
 
-test('a host that was cut off gets its name back from a copy, unless there is a password', () => {
+test('a partitioned host regains its peer name from a clone only if the network has no password', () => {
   forSeeds(7650, 8, (random) => {
     const { network, nodes } = mesh(random, 4);
-    const [holder, ...others] = nodes as [SimNode, ...SimNode[]];
-    network.partition([holder], others);
+    const [owner, ...others] = nodes as [SimNode, ...SimNode[]];
+    network.partition([owner], others);
     network.run(3 * MINUTE);
-    const copy = copyOf(network, holder);
-    network.partition([copy], [holder]);
+    const copy = copyOf(network, owner);
+    network.partition([copy], [owner]);
     copy.connect(others);
     network.run(MINUTE);
     assert.equal(copy.lostTo, null);
     network.heal();
-    // The copy may be a thief's as well as the one that was cut off: who is inside stays.
-    const hasKeys = holder.status().encryption;
-    const [stays, leaves] = hasKeys ? [copy, holder] : [holder, copy];
+    // With a password, either host could be an attacker's clone, so the host that is already in the
+    // mesh keeps the name.
+    const hasKeys = owner.status().encryption;
+    const [stays, leaves] = hasKeys ? [copy, owner] : [owner, copy];
     network.runUntil(() => leaves.lostTo !== null, MINUTE, 'one to give up the name');
     assert.equal(stays.lostTo, null);
     converge(network, [...others, stays], 5 * MINUTE);
   });
 });
 
-test('whatever is copied, restarted and divided, one host keeps the name', () => {
+test('exactly one host keeps a peer name after random clones, restarts and partitions', () => {
   forSeeds(7700, 30, (random) => {
     const network = newNetwork(random);
     const others = network.addNodes(5);
@@ -355,8 +366,8 @@ test('whatever is copied, restarted and divided, one host keeps the name', () =>
       assert.ok(hosts.length > 0, 'somebody has the name');
     }
     network.heal();
-    const holders = (): SimNode[] => hosts.filter(({ lostTo }) => lostTo === null);
-    network.runUntil(() => holders().length === 1, 10 * MINUTE, 'a single holder');
-    converge(network, [...others, ...holders()], 10 * MINUTE);
+    const owners = (): SimNode[] => hosts.filter(({ lostTo }) => lostTo === null);
+    network.runUntil(() => owners().length === 1, 10 * MINUTE, 'a single holder');
+    converge(network, [...others, ...owners()], 10 * MINUTE);
   });
 });

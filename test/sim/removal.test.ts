@@ -1,4 +1,7 @@
-/** `weave remove` in whole meshes: the host is gone within seconds, and stays outside. */
+/**
+ * Tests `weave remove` in simulated meshes. The removed host must be disconnected within seconds
+ * and must not be able to rejoin.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
@@ -46,7 +49,7 @@ function mesh(random: SeededRandom, count: number): { network: SimNetwork; hosts
 const isGone = ({ node }: Host, { mesh: { topology } }: SimNode): boolean =>
   !topology.peers.has(node.name);
 
-/** With everything that it had: state, password, key. */
+/** Restarts a compromised host with all of its state, including its password and key. */
 function startCopy(network: SimNetwork, stolen: Host, hosts: readonly Host[]): SimNode {
   const { name } = stolen.node;
   const members = membersOf(name, network, stolen.members.state());
@@ -55,7 +58,7 @@ function startCopy(network: SimNetwork, stolen: Host, hosts: readonly Host[]): S
   return copy;
 }
 
-test('a removed host is gone everywhere within five seconds, and comes back with nothing', (t) => {
+test('a removed host is disconnected from all peers within 5 s and cannot rejoin', (t) => {
   forSeeds(8100, 3, (random) => {
     const { network, hosts } = mesh(random, 20);
     const stolen = hosts.pop() as Host;
@@ -75,14 +78,14 @@ test('a removed host is gone everywhere within five seconds, and comes back with
   });
 });
 
-test("a removed host that has a copy of a member's disk gets nothing while the member runs", () => {
+test('a clone of a running member cannot obtain the new password after a removal', () => {
   forSeeds(8150, 6, (random) => {
     const { network, hosts } = mesh(random, 5);
-    const [remover, member, thief, ...others] = hosts as [Host, Host, Host, ...Host[]];
+    const [remover, member, attacker, ...others] = hosts as [Host, Host, Host, ...Host[]];
     const { name } = member.node;
     const stolen = membersOf(name, network, member.members.state());
-    remover.members.remove([thief.node.name]);
-    thief.node.kill();
+    remover.members.remove([attacker.node.name]);
+    attacker.node.kill();
     network.run(random.below(MINUTE));
     const newest = remover.members.password();
     const copy = network.addNode({ name, members: stolen }, '10.0.9.1');
@@ -96,7 +99,7 @@ test("a removed host that has a copy of a member's disk gets nothing while the m
   });
 });
 
-test('a host that is removed in one half of a mesh is out when the halves meet', () => {
+test('a host removed on one side of a partition is disconnected everywhere when the partition heals', () => {
   forSeeds(8200, 4, (random) => {
     const { network, hosts } = mesh(random, 10);
     const stolen = hosts.pop() as Host;
@@ -123,7 +126,7 @@ test('a host that is removed in one half of a mesh is out when the halves meet',
   });
 });
 
-test('a member that was off while the password changed is back within a second', () => {
+test('a member that was offline during a password rotation rejoins within a second', () => {
   forSeeds(8300, 4, (random) => {
     const { network, hosts } = mesh(random, 6);
     const off = hosts.pop() as Host;

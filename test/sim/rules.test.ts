@@ -1,5 +1,6 @@
 /**
- * Rules reach every host, survive splits and restarts, and outlive their author.
+ * Checks that access rules reach every host and survive partitions, restarts and the loss of the
+ * host that created them.
  *
  * @suite short
  */
@@ -26,7 +27,7 @@ import type { SimNode } from './world/sim-node.js';
 const shown = (records: readonly RuleRecord[] = []): string =>
   rulesIn(records).map(showRule).join(', ');
 
-/** Whole meshes. */
+/** A simulated mesh in which every host replicates access rules. */
 class Hosts {
   readonly network: SimNetwork;
   readonly disks = new Map<PeerName, readonly RuleRecord[]>();
@@ -77,7 +78,7 @@ class Hosts {
   }
 }
 
-test('rules survive a split, their author, and hosts that return with old ones', () => {
+test('access rules survive a partition, the loss of their origin and hosts returning with stale rules', () => {
   forSeeds(5300, searchSize(1, 3), (random) => {
     const hosts = new Hosts(random);
     const count = searchSize(12, 60);
@@ -112,10 +113,10 @@ test('rules survive a split, their author, and hosts that return with old ones',
   });
 });
 
-test('a member cannot make a rule that nobody can remove', () => {
+test('a malicious member cannot create an access rule that is impossible to remove', () => {
   forSeeds(5400, 1, (random) => {
     const hosts = new Hosts(random);
-    const [honest, liar] = [hosts.start(1), hosts.start(2)];
+    const [honest, attacker] = [hosts.start(1), hosts.start(2)];
     hosts.run(10);
     const century = 100 * 365 * 24 * 3600_000;
     const editions = {
@@ -127,7 +128,7 @@ test('a member cannot make a rule that nobody can remove', () => {
       edition,
       isOn: true,
     }));
-    liar.input(() => liar.mesh.book.write(SUBJECT.rules, 9, encodeRecords(records)));
+    attacker.input(() => attacker.mesh.book.write(SUBJECT.rules, 9, encodeRecords(records)));
     hosts.run(2);
     assert.equal(shown(hosts.disks.get(honest.name)), 'web -> b');
     hosts.set(honest, 'b', false);
@@ -137,7 +138,7 @@ test('a member cannot make a rule that nobody can remove', () => {
   });
 });
 
-test('a host says that it lacks a rule of a newer version, until that rule is removed', () => {
+test('a host warns about an access rule from a newer version until the rule is removed', () => {
   forSeeds(5450, 1, (random) => {
     const hosts = new Hosts(random);
     const [older, newer] = [hosts.start(1), hosts.start(2)];
@@ -156,12 +157,13 @@ test('a host says that it lacks a rule of a newer version, until that rule is re
   });
 });
 
-test('a host that can read no rule reports the gap, and gives no verdict', () => {
+test('a host that cannot parse any access rule reports the verdict as unknown', () => {
   forSeeds(5460, 1, (random) => {
     const network = new SimNetwork(random);
     const older = network.addNode({ name: 1 as PeerName, channels: [] });
     const newer = network.addNode({ name: 2 as PeerName, channels: [] });
-    // Without a rule that it can read, the service doesn't touch the host.
+    // The service needs no real host dependencies, because it applies nothing without a parsable
+    // rule.
     const env = { clock: { wallMs: () => network.nowMs }, scheduler: { every: () => {} } };
     const service = new RuleService({} as never, { env, store: { state: { rules: [] } } } as never);
     service.connect(older.mesh, { names: { table: {} } } as never, () => true);
@@ -178,11 +180,14 @@ test('a host that can read no rule reports the gap, and gives no verdict', () =>
   });
 });
 
-/** Whole meshes of this size take hours. Here a broadcast takes up to 2 s, ten hops of 200 ms. */
-test('among 1,000 books a rule costs one page, and few more when its author and the next are gone', () => {
+/**
+ * Simulating a full mesh of this size would take hours, so this test connects the record stores
+ * directly. A broadcast takes up to 2 s, the equivalent of ten hops of 200 ms.
+ */
+test('with 1,000 hosts, a rule is published once and republished only a few times if its origin leaves', () => {
   forSeeds(5500, 1, (random) => {
     let [nowMs, written] = [0, 0];
-    let underWay: { atMs: number; deliver: () => void }[] = [];
+    let inFlight: { atMs: number; deliver: () => void }[] = [];
     const present = new Set(Array.from({ length: 1000 }, (_, at) => (at + 1) as PeerName));
     const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
     const hosts = [...present].map((self) => {
@@ -200,16 +205,16 @@ test('among 1,000 books a rule costs one page, and few more when its author and 
         const [payload = new Uint8Array(0)] = data.encode();
         for (const other of hosts.filter((one) => one.self !== self)) {
           const deliver = () => other.book.onGossipBroadcast(payload, self, nowMs);
-          underWay.push({ atMs: nowMs + random.below(2000), deliver });
+          inFlight.push({ atMs: nowMs + random.below(2000), deliver });
         }
       };
       book.sender = { ...NO_SENDER, broadcast };
     }
-    /** @param asleep so many of the first hosts are present, but repeat nothing. */
+    /** Advances time. The first `asleep` hosts stay in the mesh but do not republish rules. */
     const run = (seconds: number, asleep = 0): void => {
       for (const endMs = nowMs + seconds * 1000; nowMs < endMs; nowMs += 500) {
-        const due = underWay.filter(({ atMs }) => atMs <= nowMs);
-        underWay = underWay.filter(({ atMs }) => atMs > nowMs);
+        const due = inFlight.filter(({ atMs }) => atMs <= nowMs);
+        inFlight = inFlight.filter(({ atMs }) => atMs > nowMs);
         for (const { deliver } of due) deliver();
         for (const { self, book, rules } of hosts.slice(asleep)) {
           book.handleTimeout(nowMs);

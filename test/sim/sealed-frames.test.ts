@@ -1,7 +1,9 @@
 /**
- * Whole routers agree on keys for the frames that another one relays, and keep them from it.
+ * Checks that routers agree on end-to-end keys for relayed frames, so that the relay cannot read
+ * them.
  *
  *   [h1] ── [h2] ── [h3]         no connection between h1 and h3
+ *
  *
  * @suite short
  */
@@ -14,13 +16,16 @@ import { SimNetwork } from './world/sim-network.js';
 import { addWorkloadHost, type WorkloadHost } from './world/sim-workload.js';
 
 const NAMES = [1, 2, 3] as PeerName[];
-/** Of the pings between the workloads, as their frames contain it. */
+/** Marker in the ping payload, used to detect plaintext at the relay. */
 const MARK = 0x5ea1_ed00;
 
-/** @returns how often h2 could read a ping between the others, and how many were answered. */
+/**
+ * Pings h3 from h1. Returns the number of ping frames that h2 could read and the number of pings
+ * answered.
+ */
 function run({ seals }: { readonly seals: boolean }): { readonly read: number; answered: number } {
   const network = new SimNetwork(new SeededRandom(5), { blockProbability: 0, cutsWrites: false });
-  // Protocol 2 is that of the originals, who have no keys.
+  // Protocol 2 is the Weave Net 2 protocol, which has no host keys.
   const maxVersion = seals ? 3 : 2;
   const hosts = NAMES.map((name) =>
     addWorkloadHost(network, { name, password: utf8('secret'), maxVersion }),
@@ -42,12 +47,12 @@ function run({ seals }: { readonly seals: boolean }): { readonly read: number; a
   return { read, answered: h1.workload.answered.size };
 }
 
-test('a relay reads no ping between two hosts with keys, and all between two without', () => {
+test('a relay can read pings between protocol 2 peers but not between peers with host keys', () => {
   assert.deepEqual(run({ seals: true }), { read: 0, answered: 100 });
   assert.deepEqual(run({ seals: false }), { read: 200, answered: 100 });
 });
 
-test('a path that fails one way is left as quickly if a key is needed first', () => {
+test('traffic fails over to a relay within 1.6 s of a one-way failure, including the key exchange', () => {
   forSeeds(6, 5, (random) => {
     for (const isForward of [true, false]) {
       const network = new SimNetwork(random, { blockProbability: 0, maxLatencyMs: 5 });

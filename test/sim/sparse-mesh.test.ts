@@ -1,4 +1,4 @@
-/** Many hosts: each keeps a few connections, and opens others when there is data. */
+/** Tests large meshes, in which each host keeps a few connections and opens more on demand. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
@@ -9,14 +9,14 @@ import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
-/** Two in each of four rings. */
+/** Maximum connections of an idle host: two neighbours in each of four hash rings. */
 const RING_LINKS = 8;
 const EAGER = 10;
 
 const linksOf = ({ mesh }: SimNode): ReadonlyMap<PeerName, unknown> =>
   mesh.topology.self.connections;
 
-/** Hosts that join one after the other, each by one that is there. */
+/** Starts hosts one at a time. Each host dials a random existing host. */
 function start(random: SeededRandom, count: number): { network: SimNetwork; nodes: SimNode[] } {
   const network = new SimNetwork(random);
   const nodes: SimNode[] = [];
@@ -29,7 +29,7 @@ function start(random: SeededRandom, count: number): { network: SimNetwork; node
   return { network, nodes };
 }
 
-/** One mesh in which nobody has more links than the rings need. */
+/** Runs until the mesh has converged and no host has more than RING_LINKS connections. */
 function settle(network: SimNetwork, nodes: readonly SimNode[]): void {
   const isSettled = (): boolean =>
     nodes.every((node) => linksOf(node).size <= RING_LINKS) && isConverged(nodes);
@@ -39,7 +39,7 @@ function settle(network: SimNetwork, nodes: readonly SimNode[]): void {
 const endedConnections = (nodes: readonly SimNode[]): number =>
   nodes.reduce((sum, node) => sum + node.status().terminationCount, 0);
 
-test('a large network keeps a few connections per host, and then is quiet', () => {
+test('a large mesh settles on a few stable connections per host', () => {
   forSeeds(4500, 1, (random) => {
     const { network, nodes } = start(random, 25);
     settle(network, nodes);
@@ -51,7 +51,7 @@ test('a large network keeps a few connections per host, and then is quiet', () =
   });
 });
 
-test('when a fifth of the hosts dies, the others are one mesh within seconds', () => {
+test('a sparse mesh reconverges within 10 s when a fifth of its hosts crash', () => {
   forSeeds(4600, 1, (random) => {
     const { network, nodes } = start(random, 25);
     settle(network, nodes);
@@ -62,7 +62,7 @@ test('when a fifth of the hosts dies, the others are one mesh within seconds', (
   });
 });
 
-test('two hosts with data get a connection of their own, and lose it when they are silent', () => {
+test('two hosts connect directly while they exchange traffic and disconnect when idle', () => {
   forSeeds(4700, 1, (random) => {
     const { network, nodes } = start(random, 18);
     settle(network, nodes);
@@ -88,10 +88,10 @@ test('two hosts with data get a connection of their own, and lose it when they a
   });
 });
 
-test('routers that want a connection with everybody keep theirs', () => {
+test('a router that wants a full mesh keeps its connections to every host in a sparse mesh', () => {
   forSeeds(4800, 1, (random) => {
     const { network, nodes } = start(random, 16);
-    // As original routers, it does not say how many it wants.
+    // Like a legacy peer, this node does not advertise how many connections it wants.
     const eager = network.addNode({ name: 99 as PeerName, eager: Number.POSITIVE_INFINITY });
     eager.connect([random.pick(nodes)]);
     const hasAll = (): boolean => linksOf(eager).size === nodes.length;
@@ -102,7 +102,7 @@ test('routers that want a connection with everybody keep theirs', () => {
   });
 });
 
-test('small networks connect all with all, also those that were large before', () => {
+test('a sparse mesh becomes a full mesh when it shrinks to ten hosts', () => {
   forSeeds(4900, 1, (random) => {
     const { network, nodes } = start(random, 16);
     settle(network, nodes);

@@ -1,4 +1,7 @@
-/** Who stops, leaves or is removed is no fault on any other host, and who comes back is welcome. */
+/**
+ * Checks that a peer that stops, leaves or is removed is not reported as a failure on other hosts,
+ * and that it can rejoin.
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ByteWriter, utf8 } from '../../core/bytes.js';
@@ -23,12 +26,12 @@ function mesh(
   const nodes = network.addNodes(count, options);
   for (const node of nodes.slice(1)) node.connect([nodes[0] as SimNode]);
   network.runUntil(() => isFullMesh(nodes) && isConverged(nodes), 2 * MINUTE, 'full mesh');
-  // Neighbours are saved, and remembered for a day.
+  // Allow time for the neighbours to be saved. They are then remembered for a day.
   network.run(MINUTE);
   return { network, nodes };
 }
 
-/** All that is shown of one host on the others. */
+/** Returns the connections that the other hosts report for the given host. */
 function seenOf(gone: SimNode, others: readonly SimNode[]): ConnectionStatus[] {
   return others.flatMap((node) =>
     node.status().connections.filter(({ address }) => address.startsWith(`${gone.ip}:`)),
@@ -42,12 +45,12 @@ const statesOf = (connections: readonly ConnectionStatus[]): string[] =>
     ),
   ] as string[];
 
-function stop(node: SimNode, isForGood = false): void {
-  if (isForGood) node.mesh.leave();
+function stop(node: SimNode, isPermanent = false): void {
+  if (isPermanent) node.mesh.leave();
   node.input((nowMs) => node.mesh.stop(nowMs));
 }
 
-test('a router that was stopped is no fault for an hour, and is called all the same', () => {
+test('a cleanly stopped peer is redialled but not reported as failed for an hour', () => {
   forSeeds(900, 4, (random) => {
     const { network, nodes } = mesh(random, 5);
     const [first, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -58,7 +61,7 @@ test('a router that was stopped is no fault for an hour, and is called all the s
     assert.ok(others.every(({ mesh }) => mesh.isExcused(first.name)));
     const again = network.restart(first);
     network.runUntil(() => isFullMesh([again, ...others]), 20 * SECOND, 'return');
-    // From now on its absence is a fault, whatever was said of its former life.
+    // After the restart, the earlier clean stop no longer applies, so a crash counts as a failure.
     network.run(MINUTE);
     again.kill();
     network.run(MINUTE);
@@ -73,7 +76,7 @@ test('a router that was stopped is no fault for an hour, and is called all the s
   });
 });
 
-test('a router that has only just come back can leave for good', () => {
+test('a peer can leave permanently right after a restart', () => {
   forSeeds(905, 20, (random) => {
     const { network, nodes } = mesh(random, 3);
     const [first, ...others] = nodes.toReversed() as [SimNode, ...SimNode[]];
@@ -91,7 +94,7 @@ test('a router that has only just come back can leave for good', () => {
   });
 });
 
-test('a router that was stopped and comes back with other settings is a fault', () => {
+test('a stopped peer that restarts with a different password is reported as failed', () => {
   forSeeds(915, 2, (random) => {
     const { network, nodes } = mesh(random, 3);
     const [first, ...others] = nodes as [SimNode, ...SimNode[]];
@@ -103,14 +106,14 @@ test('a router that was stopped and comes back with other settings is a fault', 
   });
 });
 
-test('nobody goes on calling a host that left; whose user named it does, without a fault', () => {
+test('a peer that left is redialled only if it is a configured target, and is not reported as failed', () => {
   forSeeds(920, 4, (random) => {
     const { network, nodes } = mesh(random, 5);
     const [first, second, ...rest] = nodes as [SimNode, SimNode, ...SimNode[]];
     stop(second, true);
     network.run(30 * SECOND);
     assert.deepEqual(seenOf(second, [first, ...rest]), []);
-    // All others were told to connect to the first.
+    // The first host is a configured target of all the other hosts.
     stop(first, true);
     network.run(30 * SECOND);
     assert.deepEqual(statesOf(seenOf(first, rest)), ['peer-left']);
@@ -118,7 +121,7 @@ test('nobody goes on calling a host that left; whose user named it does, without
   });
 });
 
-test('a dead host that is removed or forgotten on one host is called by none, also later', () => {
+test('removing or forgetting a dead peer on one host stops all hosts from dialling it', () => {
   forSeeds(930, 4, (random) => {
     const { network, nodes } = mesh(random, 6);
     const [dead, away, forgotten, ...rest] = nodes as [SimNode, SimNode, SimNode, ...SimNode[]];
@@ -128,7 +131,7 @@ test('a dead host that is removed or forgotten on one host is called by none, al
     const user = random.pick(rest);
     user.input((nowMs) => assert.ok(user.mesh.removePeer(dead.name, nowMs)));
     user.input((nowMs) => user.mesh.forget([forgotten.ip], nowMs));
-    // A call that is under way ends first.
+    // Wait for connection attempts in progress to time out.
     network.run(40 * SECOND);
     assert.deepEqual(seenOf(dead, rest), []);
     assert.deepEqual(seenOf(forgotten, rest), []);
@@ -136,14 +139,14 @@ test('a dead host that is removed or forgotten on one host is called by none, al
     assert.deepEqual(gone, [true, false, false], 'who is only forgotten may come back');
     for (const { targets } of rest) assert.deepEqual(targets, [], 'saved for the next start');
     assert.equal(seenOf(away, rest).length, rest.length);
-    // One that was cut off meanwhile learns it when it returns.
+    // A host that was partitioned during the removal learns of it when it reconnects.
     network.heal();
     dead.kill();
     forgotten.kill();
     network.runUntil(() => isFullMesh([away, ...rest]), 2 * MINUTE, 'return');
     network.run(MINUTE);
     assert.deepEqual(seenOf(dead, [away, ...rest]), []);
-    // A user's newer word counts more.
+    // A later `weave connect` overrides the removal.
     const restarted = network.restart(dead);
     user.connect([dead]);
     const all = [away, ...rest, restarted];
@@ -151,29 +154,32 @@ test('a dead host that is removed or forgotten on one host is called by none, al
   });
 });
 
-/** One of them says that all have left. @returns the others */
-function dismissAll(random: SeededRandom, nodes: readonly SimNode[]): [SimNode, SimNode[]] {
-  const liar = random.pick(nodes);
+/**
+ * Has a random node forge records saying that every host has left. Returns the attacker and the
+ * other nodes.
+ */
+function forgeDepartures(random: SeededRandom, nodes: readonly SimNode[]): [SimNode, SimNode[]] {
+  const attacker = random.pick(nodes);
   const hasLeft = 2;
-  const pages = nodes.map(({ name: author, mesh }) => {
+  const records = nodes.map(({ name: author, mesh }) => {
     const content = new ByteWriter().u64be(mesh.topology.self.uid).u8(hasLeft).finish();
     return { author, subject: SUBJECT.host, number: 0, version: 1_000, signature: null, content };
   });
-  const lie: GossipData = { encode: () => encodePages(pages), merge: () => lie };
-  liar.input(() => liar.mesh.registerChannel({ name: 'book' }).broadcast(lie));
-  return [liar, nodes.filter((node) => node !== liar)];
+  const forgery: GossipData = { encode: () => encodePages(records), merge: () => forgery };
+  attacker.input(() => attacker.mesh.registerChannel({ name: 'book' }).broadcast(forgery));
+  return [attacker, nodes.filter((node) => node !== attacker)];
 }
 
-test('a good-bye that somebody else makes up for all hosts is refuted, and excuses nobody', () => {
+test('a forged departure record does not mark a host as having left', () => {
   forSeeds(940, 4, (random) => {
     for (const hasKeys of [true, false]) {
       const { network, nodes } = mesh(random, 5, hasKeys ? {} : { maxVersion: 2 });
-      const [liar, victims] = dismissAll(random, nodes);
+      const [attacker, victims] = forgeDepartures(random, nodes);
       network.run(10 * SECOND);
       const [first, second] = victims as [SimNode, SimNode];
-      // Without keys it is believed until that host hears of it.
+      // Without keys, the forged record is accepted until the victim sees it and overrides it.
       assert.equal(first.mesh.standingOf(second.name), 'here');
-      liar.kill();
+      attacker.kill();
       for (const node of victims) network.partition([node], victims);
       network.run(3 * MINUTE);
       assert.equal(first.mesh.standingOf(second.name), 'missing');

@@ -1,6 +1,7 @@
 /**
- * A hostile member wants the name of a living host. It has the password, so it can make a card for
- * that name with a key of its own, and may say anything to anybody.
+ * Tests a malicious member that tries to take over the peer name of a running host. The attacker
+ * knows the password, so it can create a member identity for that name with its own key, and it can
+ * send any message to any peer.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -22,10 +23,10 @@ import type { SimNode } from './world/sim-node.js';
 
 const MINUTE = 60_000;
 const PASSWORD = utf8('wfvAwt7sj');
-/** Of the host that it pretends to be. */
+/** The UID that the attacker uses when it impersonates the victim. */
 const UID = 7n;
 
-/** What a host that has the victim's name, and a key of its own, says of itself. */
+/** Sends the messages of a host that has the victim's name but the attacker's key. */
 class Impersonator {
   victim: SimNode;
   readonly #node: SimNode;
@@ -38,8 +39,8 @@ class Impersonator {
     this.#key = key;
   }
 
-  /** That the name is its own now. */
-  showCard(): void {
+  /** Announces a member identity that binds the victim's name to the attacker's key. */
+  announceIdentity(): void {
     this.#turn += 1;
     const { name } = this.victim;
     const { own } = new Members(
@@ -47,41 +48,41 @@ class Impersonator {
       { random: new SeededRandom(1), wallMs: () => 0 },
     );
     const hosts = [{ ...own, card: { ...own.card, turn: this.#turn } }];
-    this.#say('cards', encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts }));
+    this.#gossip('cards', encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts }));
   }
 
-  /** That it is here, and older. */
-  showEntry(): void {
+  /** Announces a forged topology entry for the victim, with a higher version. */
+  announceEntry(): void {
     const { self } = this.victim.mesh.topology;
     const links = linkMap([link(this.#node.name)]);
     const forged = entry(self.name, { uid: UID, version: self.version + 9n, connections: links });
-    this.#say('topology', encodeChanges([{ kind: 'complete', entry: forged }]));
+    this.#gossip('topology', encodeChanges([{ kind: 'complete', entry: forged }]));
   }
 
-  /** That it keeps the name. */
+  /** Announces a signed claim to the victim's peer name. */
   claimName(): void {
     const { name, uid: about } = this.victim.mesh.topology.self;
     const claim = { kind: 'kept', name, uid: UID, seniorityMs: 1e14, about, nickname: '' } as const;
     const unsigned = encodeNameMessage({ ...claim, proof: new Uint8Array(SIGNATURE_BYTES) });
     const proof = this.#key.sign('weave-net 3 name', unsigned.subarray(0, -SIGNATURE_BYTES));
-    this.#say('peer-names', encodeNameMessage({ ...claim, proof }));
+    this.#gossip('peer-names', encodeNameMessage({ ...claim, proof }));
   }
 
-  #say(name: string, payload: Uint8Array): void {
+  #gossip(name: string, payload: Uint8Array): void {
     const data: GossipData = { encode: () => [payload], merge: () => data };
     const channel: AnyChannel = { name, onGossip: () => null, completeState: () => data };
     this.#node.mesh.registerChannel(channel).neighbours(data);
   }
 }
 
-/** It has been a member before. */
+/** Returns the membership state of an existing member after a restart. */
 function restart(name: PeerName): Members {
   const options = { name, hostKey: hostKeyOf(name), password: networkPassword(PASSWORD) };
   const modules = { random: new SeededRandom(name), wallMs: () => 0 };
   return new Members({ ...options, state: new Members(options, modules).state() }, modules);
 }
 
-test('a member that claims the name of another host gets nothing but its own card', () => {
+test("a malicious member cannot take over another host's peer name", () => {
   forSeeds(9700, searchSize(6, 100), (random) => {
     const network = new SimNetwork(random, { blockProbability: 0, password: PASSWORD });
     const names = [1, 2, 3, 4, 5, 6] as PeerName[];
@@ -89,17 +90,17 @@ test('a member that claims the name of another host gets nothing but its own car
     for (const node of nodes.slice(1)) node.connect([nodes[0] as SimNode]);
     converge(network, nodes, MINUTE);
     network.run(random.pick([0, 20 * MINUTE]));
-    const [first, thief, ...others] = nodes as [SimNode, SimNode, ...SimNode[]];
+    const [first, attacker, ...others] = nodes as [SimNode, SimNode, ...SimNode[]];
     let victim = first;
-    const impersonator = new Impersonator(thief, victim, hostKeyOf(99 as PeerName));
-    const isCardShown = random.chance(0.7);
+    const impersonator = new Impersonator(attacker, victim, hostKeyOf(99 as PeerName));
+    const announcesIdentity = random.chance(0.7);
     const restartsAt = random.below(300);
     let isBackMs = 0;
     for (let round = 0; round < 400; round++) {
-      if (isCardShown) impersonator.showCard();
-      // Its links mislead the others while it invents them, and no longer.
+      if (announcesIdentity) impersonator.announceIdentity();
+      // Forged links may disrupt routing, but only while the attacker keeps sending them.
       if (round >= 120 && round < 240) {
-        impersonator.showEntry();
+        impersonator.announceEntry();
         isBackMs = Math.max(isBackMs, network.nowMs + 5_000);
       }
       impersonator.claimName();

@@ -1,6 +1,7 @@
 /**
- * A hostile member speaks for all others, in a mesh that splits, grows and restarts meanwhile. No
- * host loses an address or a name by that, and none is cut off. `SIM_SEED` repeats a run.
+ * Tests a malicious member that impersonates other hosts while the mesh is partitioned, grows and
+ * restarts. No host may lose an address, a name or connectivity as a result. Set `SIM_SEED` to
+ * repeat a run.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -15,20 +16,20 @@ import { SimNetwork } from './world/sim-network.js';
 import { Thief } from './world/thief.js';
 
 const MINUTE = 60_000;
-const THIEF = 66 as PeerName;
+const ATTACKER = 66 as PeerName;
 const PASSWORD = utf8('wfvAwt7sj');
 
-class Town {
+class Fixture {
   readonly network: SimNetwork;
   readonly hosts: FullHost[] = [];
-  readonly thief: Thief;
+  readonly attacker: Thief;
   #workloads = 0;
 
   constructor(random: SeededRandom, count: number) {
     this.network = new SimNetwork(random, { blockProbability: 0, password: PASSWORD });
     for (let name = 1; name <= count; name++) this.start(name as PeerName);
-    this.thief = new Thief(this.network, THIEF);
-    this.thief.node.connect(this.hosts.map(({ node }) => node));
+    this.attacker = new Thief(this.network, ATTACKER);
+    this.attacker.node.connect(this.hosts.map(({ node }) => node));
   }
 
   start(name: PeerName): void {
@@ -43,14 +44,14 @@ class Town {
     this.start(host.node.name);
   }
 
-  /** With an address and a name. */
+  /** Starts a workload with an address and a DNS name. */
   startWorkload(host: FullHost): void {
     const id = `w${this.#workloads++}`;
     host.allocator.allocate(id);
     host.names.register(`${id}.weave.local.`, id, { type: 'A', data: `10.40.0.${host.node.name}` });
   }
 
-  /** What must hold at every moment. */
+  /** Asserts the invariants that must hold at all times. */
   check(): void {
     const users = new Map<number, PeerName>();
     for (const { allocator, node } of this.hosts) {
@@ -67,22 +68,24 @@ class Town {
     }
   }
 
-  /** Every host reaches all others, and knows of each what it says itself. */
+  /** Returns whether all hosts can reach each other and agree on DNS names and range owners. */
   agrees(): boolean {
     const nodes = this.hosts.map(({ node }) => node);
-    const said = showNames(this.hosts.flatMap(({ names }) => names.own()));
+    const registered = showNames(this.hosts.flatMap(({ names }) => names.own()));
     const owners = showOwners(this.hosts[0] as FullHost);
     return this.hosts.every((host) => {
       const { unicast } = host.node.mesh.routes;
       const isWhole = nodes.every((node) => node === host.node || unicast.has(node.name));
-      return isWhole && showNames(host.names.table.all()) === said && showOwners(host) === owners;
+      return (
+        isWhole && showNames(host.names.table.all()) === registered && showOwners(host) === owners
+      );
     });
   }
 }
 
 const showNames = (entries: Iterable<NameEntry>): string =>
   [...entries]
-    .filter((entry) => isLive(entry) && entry.origin !== THIEF)
+    .filter((entry) => isLive(entry) && entry.origin !== ATTACKER)
     .map(({ hostname, origin, data }) => `${hostname} ${origin} ${data}`)
     .sort()
     .join();
@@ -93,38 +96,39 @@ const showOwners = ({ allocator, node }: FullHost): string =>
     .entries.map(({ token, peer }) => `${token} ${peer}`)
     .join();
 
-test('a member that speaks for others takes nothing from them', () => {
+test('a member that impersonates other hosts cannot take their addresses or names', () => {
   forSeeds(430_000, searchSize(3, 200), (random) => {
-    const town = new Town(random, 5);
-    const { network, hosts, thief } = town;
-    network.runUntil(() => town.agrees(), MINUTE, 'agreement at the start');
-    for (const host of hosts) town.startWorkload(host);
+    const fixture = new Fixture(random, 5);
+    const { network, hosts, attacker } = fixture;
+    network.runUntil(() => fixture.agrees(), MINUTE, 'agreement at the start');
+    for (const host of hosts) fixture.startWorkload(host);
     for (let round = 0; round < 40; round++) {
-      for (let i = 0; i < 5; i++) thief.speakFor(random.pick(hosts).node.name);
-      const dice = random.float();
-      if (dice < 0.1) town.restart(random.pick(hosts));
-      else if (dice < 0.15) town.start((hosts.length + 1) as PeerName);
-      else if (dice < 0.2) {
+      for (let i = 0; i < 5; i++) attacker.speakFor(random.pick(hosts).node.name);
+      const roll = random.float();
+      if (roll < 0.1) fixture.restart(random.pick(hosts));
+      else if (roll < 0.15) fixture.start((hosts.length + 1) as PeerName);
+      else if (roll < 0.2) {
         const nodes = hosts.map(({ node }) => node);
         const half = 1 + random.below(nodes.length - 1);
         network.partition(nodes.slice(0, half), nodes.slice(half));
-      } else if (dice < 0.3) network.heal();
-      else if (dice < 0.6) town.startWorkload(random.pick(hosts));
+      } else if (roll < 0.3) network.heal();
+      else if (roll < 0.6) fixture.startWorkload(random.pick(hosts));
       network.run(random.pick([20, 500, 5_000, 40_000]));
-      town.check();
+      fixture.check();
     }
     network.heal();
-    // Also while it goes on.
+    // The hosts must converge even while the attack continues.
     network.runUntil(
       () => {
-        thief.speakFor(random.pick(hosts).node.name);
-        return town.agrees();
+        attacker.speakFor(random.pick(hosts).node.name);
+        return fixture.agrees();
       },
       5 * MINUTE,
       'agreement at the end',
     );
-    town.check();
-    // The other half of all versions is for what a host signs.
+    fixture.check();
+    // Forged entries must not exhaust the upper half of the version space, which is reserved for
+    // signed entries.
     for (const { node } of hosts)
       assert.ok(node.mesh.topology.self.version < 2n ** 63n + 2n ** 32n);
   });

@@ -1,8 +1,7 @@
 /**
- * The book of a host's workloads in a random life: containers start, end and are removed, the
- * engine and the router come and go, and miss what happens meanwhile. `SIM_SEED` repeats a run.
- *
- *   containers, each with an interface ── host ── their engine, and one that has none ── book
+ * Tests the workload registry with random event sequences. Containers start, stop and are removed,
+ * while the container engine and the router go down and miss events. The host also has a second
+ * engine with no containers. Set `SIM_SEED` to repeat a run.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -22,23 +21,25 @@ const STEPS = 400;
 interface Container {
   readonly id: string;
   state: 'running' | 'stopped' | 'gone';
-  /** The host's end of its interface; null: its namespace has none. */
+  /**
+   * Name of the host end of the container's veth pair, or null if the container has no interface.
+   */
   port: string | null;
-  /** The user has attached it, and not detached since. */
+  /** Whether the user has attached the container and not detached it since. */
   isWanted: boolean;
 }
 
 class World {
   readonly containers: readonly Container[];
-  /** Addresses by container, as the allocator has stored them. */
+  /** The address that the allocator has stored for each container. */
   readonly held = new Map<string, string>();
   readonly names = new Set<string>();
-  /** Attaching takes the router a moment, in which other things happen. */
+  /** Attach operations in progress. Other events can happen before they complete. */
   #pending: (() => void)[] = [];
-  /** The kernel removes the ports of a namespace seconds after its end. */
+  /** Bridge ports of deleted namespaces. The kernel takes a few seconds to remove them. */
   #lingering: { readonly port: string; readonly untilMs: number }[] = [];
   #stored: readonly StoredWorkload[] = [];
-  #book: WorkloadBook | null = null;
+  #registry: WorkloadBook | null = null;
   #isEngineUp = true;
   #isListed = false;
   #nowMs = 0;
@@ -59,17 +60,17 @@ class World {
   step(): void {
     const random = this.#random;
     const one = random.pick(this.containers);
-    const happens = random.below(12);
-    if (happens < 3) this.#start(one);
-    else if (happens < 5) this.#end(one, 'stopped');
-    else if (happens === 5 && random.chance(0.3)) this.#end(one, 'gone');
-    else if (happens < 9) {
-      // Commands for one workload wait for each other.
+    const roll = random.below(12);
+    if (roll < 3) this.#start(one);
+    else if (roll < 5) this.#end(one, 'stopped');
+    else if (roll === 5 && random.chance(0.3)) this.#end(one, 'gone');
+    else if (roll < 9) {
+      // Commands for the same workload are serialised.
       this.#finishPending();
-      if (happens < 8) this.#attachByUser(one);
+      if (roll < 8) this.#attachByUser(one);
       else this.#detachByUser(one);
-    } else if (happens === 9) this.#switchEngine(!this.#isEngineUp);
-    else if (happens === 10) this.#book = null;
+    } else if (roll === 9) this.#switchEngine(!this.#isEngineUp);
+    else if (roll === 10) this.#registry = null;
     else this.#startRouter();
     if (random.chance(0.5)) this.#finishPending();
     this.pass(random.below(4) === 0 ? 40 * SECOND : random.below(6 * SECOND));
@@ -79,7 +80,7 @@ class World {
     for (const finish of this.#pending.splice(0)) finish();
   }
 
-  /** Everything works again, and enough time passes. */
+  /** Brings the engine and the router back up and lets the registry converge. */
   settle(): void {
     this.#switchEngine(true);
     this.#startRouter();
@@ -90,7 +91,7 @@ class World {
     for (const endMs = this.#nowMs + ms; this.#nowMs < endMs; ) {
       if (ms > 60 * SECOND) this.#finishPending();
       this.#nowMs = Math.min(endMs, this.#nowMs + 5 * SECOND);
-      this.#drive((book) => book.handleInterfaces(this.#interfaces(), this.#nowMs));
+      this.#drive((registry) => registry.handleInterfaces(this.#interfaces(), this.#nowMs));
     }
   }
 
@@ -101,10 +102,10 @@ class World {
   }
 
   #startRouter(): void {
-    if (this.#book !== null) return;
+    if (this.#registry !== null) return;
     this.#isListed = false;
     const stateOf = (id: string) => this.containers.find((one) => one.id === id)?.state ?? 'gone';
-    this.#book = new WorkloadBook(this.#stored, {
+    this.#registry = new WorkloadBook(this.#stored, {
       containerState: (id, engine) => {
         if (this.#isListed) return stateOf(id);
         return engine === null && this.#random.chance(0.5) ? 'gone' : null;
@@ -113,31 +114,32 @@ class World {
       namespaceExists: () => false,
     });
     const portOf = (id: string) => this.containers.find((one) => one.id === id)?.port ?? null;
-    const holders = new Map([...this.held.keys()].map((id) => [id, portOf(id)]));
-    this.#drive((book) => book.begin(holders, this.#interfaces(), this.#nowMs));
-    for (const id of this.names) if (!this.#book.isAttached(id)) this.names.delete(id);
+    const owners = new Map([...this.held.keys()].map((id) => [id, portOf(id)]));
+    this.#drive((registry) => registry.begin(owners, this.#interfaces(), this.#nowMs));
+    for (const id of this.names) if (!this.#registry.isAttached(id)) this.names.delete(id);
     this.#switchEngine(this.#isEngineUp);
   }
 
   #switchEngine(isUp: boolean): void {
     this.#isEngineUp = isUp;
-    this.#isListed = isUp && this.#book !== null;
-    // The other engine has been reached.
+    this.#isListed = isUp && this.#registry !== null;
+    // Even when this engine is down, the second engine may report its container list.
     if (!this.#isListed && this.#random.chance(0.5)) return;
     const present = new Map(
       this.containers.map(({ id, port }) => [port ?? 'none', [this.held.get(id) ?? '']]),
     );
-    this.#drive((book) => book.handleListed(present, this.#nowMs));
+    this.#drive((registry) => registry.handleListed(present, this.#nowMs));
   }
 
-  #tell(kind: 'started' | 'died' | 'destroyed', { id }: Container): void {
-    if (this.#isListed) this.#drive((book) => book.handleContainer({ kind, id }, this.#nowMs));
+  #emit(kind: 'started' | 'died' | 'destroyed', { id }: Container): void {
+    if (this.#isListed)
+      this.#drive((registry) => registry.handleContainer({ kind, id }, this.#nowMs));
   }
 
   #start(one: Container): void {
     if (one.state !== 'stopped') return;
     one.state = 'running';
-    this.#tell('started', one);
+    this.#emit('started', one);
   }
 
   #end(one: Container, state: 'stopped' | 'gone'): void {
@@ -148,31 +150,34 @@ class World {
       this.#lingering.push({ port: one.port, untilMs });
     }
     Object.assign(one, { state, port: null });
-    if (wasRunning) this.#tell('died', one);
+    if (wasRunning) this.#emit('died', one);
     if (state === 'gone') {
       one.isWanted = false;
-      this.#tell('destroyed', one);
+      this.#emit('destroyed', one);
     }
   }
 
   #attachByUser(one: Container): void {
-    // Its engine says where it is.
-    if (one.state !== 'running' || this.#book === null || !this.#isListed) return;
+    // Attaching requires the engine, which provides the container's network namespace.
+    if (one.state !== 'running' || this.#registry === null || !this.#isListed) return;
     const cidr = this.#attach(one, [this.held.get(one.id) ?? 'net:default']);
     one.isWanted = true;
-    this.#drive((book) => book.wish(one.id, { ...NO_WISH, cidrs: [cidr] }));
+    this.#drive((registry) => registry.wish(one.id, { ...NO_WISH, cidrs: [cidr] }));
   }
 
   #detachByUser(one: Container): void {
     const cidr = this.held.get(one.id);
-    if (one.port === null || cidr === undefined || this.#book === null) return;
+    if (one.port === null || cidr === undefined || this.#registry === null) return;
     Object.assign(one, { port: null, isWanted: false });
     this.held.delete(one.id);
     this.names.delete(one.id);
-    this.#drive((book) => book.detach(one.id, [cidr], true));
+    this.#drive((registry) => registry.detach(one.id, [cidr], true));
   }
 
-  /** Allocates, and makes the interface. @throws {Error} with a code, as the router does */
+  /**
+   * Allocates an address and creates the interface.
+   * @throws {Error} With code `ipam-not-free` if the address is taken, as the router does.
+   */
   #attach(one: Container, [wanted = '']: readonly string[]): string {
     const taken = new Set([...this.held].flatMap(([id, cidr]) => (id === one.id ? [] : [cidr])));
     if (taken.has(wanted)) throw Object.assign(new Error('taken'), { code: 'ipam-not-free' });
@@ -183,22 +188,22 @@ class World {
     one.port ??= `p${++this.#ports}`;
     this.held.set(one.id, cidr);
     this.names.add(one.id);
-    this.#drive((book) => book.expect(one.id, one.port));
+    this.#drive((registry) => registry.expect(one.id, one.port));
     return cidr;
   }
 
-  #drive(input: (book: WorkloadBook) => void): void {
-    const book = this.#book;
-    if (book === null) return;
-    input(book);
-    for (let next = book.pollAction(); next !== null; next = book.pollAction()) {
-      this.#perform(next, book);
+  #drive(input: (registry: WorkloadBook) => void): void {
+    const registry = this.#registry;
+    if (registry === null) return;
+    input(registry);
+    for (let next = registry.pollAction(); next !== null; next = registry.pollAction()) {
+      this.#perform(next, registry);
     }
   }
 
-  #perform(action: WorkloadBookAction, book: WorkloadBook): void {
+  #perform(action: WorkloadBookAction, registry: WorkloadBook): void {
     if (action.type === 'save') {
-      this.#stored = structuredClone(book.list());
+      this.#stored = structuredClone(registry.list());
       return;
     }
     const one = this.containers.find(({ id }) => id === action.id) as Container;
@@ -210,28 +215,28 @@ class World {
       assert.ok(!runs, 'a running workload has lost its address');
       this.held.delete(one.id);
     } else {
-      // A router that ends meanwhile attaches nothing.
+      // Skip the attach if the router has exited in the meantime.
       this.#pending.push(() => {
-        if (this.#book === book) this.#attachAgain(one, action.addresses, book);
+        if (this.#registry === registry) this.#attachAgain(one, action.addresses, registry);
       });
     }
   }
 
-  #attachAgain(one: Container, addresses: readonly string[], book: WorkloadBook): void {
+  #attachAgain(one: Container, addresses: readonly string[], registry: WorkloadBook): void {
     try {
       const ended = Object.assign(new Error('ended'), { code: 'container-not-running' });
       if (one.state !== 'running') throw ended;
       const cidr = this.#attach(one, addresses);
-      this.#drive(() => book.handleAttached(one.id, [cidr], this.#nowMs));
+      this.#drive(() => registry.handleAttached(one.id, [cidr], this.#nowMs));
     } catch (error) {
       const { code, message: text } = error as Error & { code: string };
       if (code === undefined || error instanceof assert.AssertionError) throw error;
-      this.#drive(() => book.handleRefused(one.id, { code, text }, this.#nowMs));
+      this.#drive(() => registry.handleRefused(one.id, { code, text }, this.#nowMs));
     }
   }
 }
 
-test('who runs keeps address and names, who has ended gives them back, whatever is missed', () => {
+test('running containers keep their addresses and names, and stopped ones release them, despite missed events', () => {
   forSeeds(50_000, searchSize(100, 5_000), (random) => {
     const world = new World(random);
     for (let step = 0; step < STEPS; step++) {

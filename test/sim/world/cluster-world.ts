@@ -1,7 +1,8 @@
 /**
- * A cluster around a network of allocators: an API server that knows nodes and the record of peers,
- * answers late or not at all, and loses answers to writes that it has made; and on each host the
- * machine that keeps the record. Lists of nodes are behind, differently on each host.
+ * Simulates a Kubernetes cluster around a network of allocators. The API server stores the nodes
+ * and the peer list. It responds late, drops requests, and sometimes loses the response to a
+ * successful write. Each host runs the address reclaim state machine and sees the node list with
+ * its own delay.
  */
 import assert from 'node:assert/strict';
 import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
@@ -22,7 +23,7 @@ interface Agent {
   readonly node: string;
   readonly host: IpamHost;
   readonly membership: AddressReclaim;
-  /** Of the list of nodes that it has seen. */
+  /** Version of the latest node list that this agent has seen. */
   version: number;
 }
 
@@ -34,10 +35,10 @@ export class ClusterWorld {
   #nodesVersion = 0;
   #record: StoredRecord | null = null;
   #recordVersion = 0;
-  /** Share of requests that fail, before or after they had their effect. */
+  /** Fraction of API requests that fail, either before or after taking effect. */
   failures = 0;
   requests = 0;
-  /** How often each peer was taken over, and by whom. */
+  /** The hosts that took over each peer's ranges, in order. */
   readonly removals = new Map<string, string[]>();
 
   constructor(world: IpamWorld, random: SeededRandom) {
@@ -49,7 +50,7 @@ export class ClusterWorld {
     return readRecord(this.#record?.annotations ?? {}).peers.map(({ peer }) => peer);
   }
 
-  /** For a seed that failed. */
+  /** Formats the cluster state for debugging a failed seed. */
   describe(): string {
     const problems = [...this.#agents.values()].map(
       ({ node, host, membership }) => `${node} ${host.name.toString(16)} ${membership.problem}`,
@@ -57,23 +58,25 @@ export class ClusterWorld {
     return [JSON.stringify(this.#record), [...this.nodes].join(), ...problems].join('\n');
   }
 
-  /** Only then it may use addresses. */
+  /**
+   * Returns whether the host is in the peer list, which it must be before it allocates addresses.
+   */
   isListed(host: IpamHost): boolean {
     return (this.#agents.get(host)?.membership.listedIn ?? null) !== null;
   }
 
   addNode(node: string, host: IpamHost): void {
     this.nodes.add(node);
-    this.#tellNodes();
+    this.#publishNodes();
     this.startAgent(node, host);
   }
 
   removeNode(node: string): void {
     this.nodes.delete(node);
-    this.#tellNodes();
+    this.#publishNodes();
   }
 
-  /** Also after a crash of the host, which ended the one before. */
+  /** Starts the host's reclaim agent, replacing any agent from before a crash. */
   startAgent(node: string, host: IpamHost): void {
     const self = { peer: formatPeerName(host.name), node };
     const random = (): number => this.#random.float();
@@ -88,7 +91,7 @@ export class ClusterWorld {
     this.#agents.delete(host);
   }
 
-  #tellNodes(): void {
+  #publishNodes(): void {
     this.#nodesVersion += 1;
     for (const agent of this.#agents.values()) this.#listLater(agent);
   }
@@ -97,18 +100,18 @@ export class ClusterWorld {
     const version = this.#nodesVersion;
     const nodes = new Set(this.nodes);
     this.world.after(this.#random.float() * MAX_LAG_MS, () => {
-      if (!this.#lives(agent) || version < agent.version) return;
+      if (!this.#isRunning(agent) || version < agent.version) return;
       agent.version = version;
       agent.membership.handleNodes(nodes, this.world.nowMs);
     });
   }
 
-  #lives(agent: Agent): boolean {
+  #isRunning(agent: Agent): boolean {
     return this.#agents.get(agent.host) === agent && agent.host.isUp;
   }
 
   #run(agent: Agent): void {
-    if (!this.#lives(agent)) return;
+    if (!this.#isRunning(agent)) return;
     const { membership } = agent;
     membership.handleTimeout(this.world.nowMs);
     const action = membership.pollAction();
@@ -116,7 +119,7 @@ export class ClusterWorld {
       this.#perform(agent, action);
       return;
     }
-    // Nodes may change before it is due.
+    // Poll at least once a second, because a node change can make the agent due earlier.
     const dueMs = (membership.nextTimeout()?.atMs ?? 0) - this.world.nowMs;
     this.world.after(Math.min(Math.max(dueMs, 1), 1_000), () => this.#run(agent));
   }
@@ -125,7 +128,7 @@ export class ClusterWorld {
     const { membership, host } = agent;
     if (action.kind === 'remove') {
       host.takeOver(parsePeerName(action.peer), true, (refusal) => {
-        if (!this.#lives(agent)) return;
+        if (!this.#isRunning(agent)) return;
         if (refusal !== null) membership.handleFailure(refusal, this.world.nowMs);
         else {
           this.#noteRemoval(action, agent);
@@ -137,7 +140,7 @@ export class ClusterWorld {
     }
     if (action.kind === 'clear') {
       host.takeOver(parsePeerName(action.peer), false, (refusal) => {
-        if (!this.#lives(agent)) return;
+        if (!this.#isRunning(agent)) return;
         if (process.env['SIM_TRACE'] !== undefined)
           console.log(`${this.world.nowMs} CLEAR ${action.peer} by ${host.name}: ${refusal}`);
         if (refusal !== null) membership.handleFailure(refusal, this.world.nowMs);
@@ -152,7 +155,7 @@ export class ClusterWorld {
     this.world.after(this.#random.float() * MAX_LATENCY_MS, () => {
       const answer = hasEffect ? this.#serve(action) : () => {};
       this.world.after(this.#random.float() * MAX_LATENCY_MS, () => {
-        if (!this.#lives(agent)) return;
+        if (!this.#isRunning(agent)) return;
         if (isLost) membership.handleFailure('no answer', this.world.nowMs);
         else answer(membership);
         this.#run(agent);
@@ -160,7 +163,7 @@ export class ClusterWorld {
     });
   }
 
-  /** The effect now; the answer is given later. */
+  /** Applies an API request immediately and returns a function that delivers the response. */
   #serve(action: AddressReclaimAction): (membership: AddressReclaim) => void {
     const now = (): number => this.world.nowMs;
     if (action.kind === 'look-up') {

@@ -1,4 +1,4 @@
-/** Runs a Connection without sockets: options with defaults, and everything it did. */
+/** Test harness that runs a `Connection` without sockets and records its actions. */
 import { concatBytes, fromHex } from '../../../core/bytes.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import type { Random } from '../../../core/random.js';
@@ -23,11 +23,11 @@ const ALPHA: LocalIdentity = {
 export interface RigOptions extends Partial<ConnectionOptions> {
   readonly connectionId?: bigint;
   readonly privateKey?: string;
-  /** Instead of `doorkeeper`; null or left out: none. */
+  /** Network password, used to build the handshake credentials. Defaults to no password. */
   readonly password?: Uint8Array | null;
-  /** Instead of both. */
+  /** Random source to use instead of `connectionId` and `privateKey`. */
   readonly random?: Random;
-  /** Decide for the owner as soon as the introduction is complete. Default true. */
+  /** Whether to admit the peer as soon as the handshake completes. Defaults to true. */
   readonly autoAdmit?: boolean;
 }
 
@@ -36,12 +36,12 @@ export interface ReceivedMessage {
   readonly payload: Uint8Array;
 }
 
-/** One end. `collect` moves the machine's actions into the fields. */
+/** One end of a connection. `collect` drains the state machine's actions into the public fields. */
 export class ConnectionRig {
   readonly connection: Connection;
   readonly writes: Uint8Array[] = [];
   readonly messages: ReceivedMessage[] = [];
-  /** New keys for overlays. */
+  /** The rekey actions emitted for overlays. */
   readonly keys: KeyAction[] = [];
   introduction: Introduction | null = null;
   reason: LeaveReason | null = null;
@@ -92,7 +92,7 @@ export class ConnectionRig {
     return this;
   }
 
-  /** Jumps to a time, stopping at every wake-up of the machine on the way. */
+  /** Advances the clock to the given time, firing every timeout on the way. */
   advanceTo(timeMs: number): this {
     for (;;) {
       const next = this.connection.nextTimeout();
@@ -118,7 +118,7 @@ export class ConnectionRig {
   }
 }
 
-/** Carries writes between two ends until both are silent. */
+/** Delivers writes between two ends until neither has anything left to send. */
 export function exchange(a: ConnectionRig, b: ConnectionRig): void {
   for (;;) {
     const fromA = a.writes.splice(0);

@@ -1,6 +1,6 @@
 /**
- * The real data plane of a simulated router, with a workload on its bridge. The thread of the data
- * plane takes its inputs in their order, but late where the machine is busy.
+ * Runs the real data plane for a simulated router. The data plane's thread processes inputs in
+ * order, with an optional delay to simulate a busy host.
  */
 
 import type { PeerName } from '../../../core/peer-name.js';
@@ -20,9 +20,9 @@ import { ipOfName, type SimNetwork } from './sim-network.js';
 export class DataPath implements Overlay {
   readonly name = 'sleeve';
   onEvent: (event: OverlayEvent) => void = () => {};
-  /** A frame for the bridge. */
+  /** Called for each frame that is written to the bridge. */
   onFrame: (frame: Uint8Array) => void = () => {};
-  /** Any datagram, as far as this router could decrypt it. */
+  /** Called for each received datagram, after this router has decrypted as much of it as it can. */
   onRead: (datagram: Uint8Array) => void = () => {};
   readonly plane: DataPlane;
   readonly #driver: Driver;
@@ -56,7 +56,7 @@ export class DataPath implements Overlay {
     });
   }
 
-  /** The workload sends a frame. */
+  /** Injects a frame sent by the local workload. */
   capture(frame: Uint8Array): void {
     this.#driver.input((nowMs) => this.plane.handleFrame(frame, 0, frame.length, nowMs));
   }

@@ -1,6 +1,6 @@
 /**
- * Routers' data planes joined by a simulated underlay: path MTUs, loss, address translation and a
- * clock that jumps from one wake-up to the next. Nothing sleeps.
+ * Connects real data planes through a simulated underlay with path MTUs, loss and NAT. The clock
+ * jumps from one event to the next, so tests never sleep.
  */
 
 import type { AeadCiphers, Secretbox } from '../../../core/crypto/datagram-ciphers.js';
@@ -19,7 +19,7 @@ import { SeededRandom } from './seeded-random.js';
 
 export const aead = loadAead();
 
-/** Secretbox in place over the control plane's copying one. */
+/** In-place secretbox implementation that wraps the control plane's copying functions. */
 export const plainSecretbox: Secretbox = {
   library: 'libsodium-wrappers',
   seal(buffer, offset, plaintextBytes, nonce, key) {
@@ -39,11 +39,14 @@ export interface SentDatagram {
   readonly way: Way;
   readonly df: boolean;
   readonly connId: number;
-  /** Those that were handed over as one message have the same; 0: it was alone. */
+  /** ID shared by the datagrams of one GSO batch, or 0 for a datagram sent on its own. */
   readonly group: number;
 }
 
-/** Keeps what was committed until `flush`. Regions are handed out at changing offsets. */
+/**
+ * Fake UDP port that buffers committed datagrams until `flush`. It reserves regions at varying
+ * offsets in the arena.
+ */
 export class FakeDatagrams implements DatagramPort {
   families: readonly Family[] = [4, 6];
   readonly arena = new Uint8Array(300_000);
@@ -53,7 +56,7 @@ export class FakeDatagrams implements DatagramPort {
   #region = 0;
   #pending: SentDatagram[] = [];
   onSendFailure: (failure: SendFailure) => void = () => {};
-  /** @returns the failure, or null if the system takes the datagram. */
+  /** Called for each flushed datagram. Returns the send failure, or null on success. */
   onFlush: (datagram: SentDatagram) => SendFailure | null = (datagram) => {
     this.sent.push(datagram);
     return null;
@@ -113,7 +116,7 @@ export interface Node {
   readonly established: Set<number>;
   readonly failed: Map<number, string>;
   readonly attributes: Map<number, OverlayAttributes>;
-  /** Peers with whose workloads those here exchange frames. */
+  /** Peers whose workloads have exchanged frames with local workloads. */
   readonly active: Set<PeerName>;
 }
 
@@ -121,32 +124,38 @@ interface Connection {
   readonly ends: readonly [{ node: Node; connId: number }, { node: Node; connId: number }];
 }
 
-/** What lies between all nodes. */
+/** Properties of the simulated network between the nodes. */
 export interface Underlay {
-  /** What the system knows and enforces for DF datagrams: bytes of IP packet. */
+  /**
+   * Path MTU known to the kernel, in bytes. Sending a larger packet with DF set fails with
+   * EMSGSIZE.
+   */
   systemMtu: number;
-  /** What really passes with DF; larger datagrams vanish. */
+  /** Actual path MTU, in bytes. Larger packets with DF set are silently dropped. */
   realMtu: number;
-  /** Share of datagrams lost, 0 to 1. */
+  /** Fraction of datagrams lost, from 0 to 1. */
   loss: number;
-  /** Of each message with several datagrams, the first is lost. */
+  /** Whether to drop the first datagram of each GSO batch. */
   breaksGroups: boolean;
-  /** No fragment arrives. */
+  /** Whether to drop all IP fragments. */
   dropsFragments: boolean;
-  /** Rewrites the source a receiver sees. */
+  /** Rewrites the source address and port, to simulate NAT. */
   translate: (ip: Ip, port: number) => Endpoint;
 }
 
 export const PORT = 6783;
-/** So long are the fragments that our sockets make of larger datagrams; routers make none. */
+/**
+ * Fragment size that the router's sockets use for IPv6. IPv6 packets are never fragmented in
+ * transit.
+ */
 const IPV6_FRAGMENT_BYTES = 1280;
 export const UID = 0xfedc_ba98_7654_3210n;
 
 export class Network {
-  /** For golden transcripts: the time, the node as a letter, and what it does. */
+  /** Event log for golden transcripts. Each line has the time, the node's letter and the event. */
   readonly journal: string[] = [];
   readonly nodes: Node[] = [];
-  /** Of connections that are made from now on. */
+  /** Address family for new connections. */
   family: Family = 4;
   readonly underlay: Underlay = {
     systemMtu: 1500,
@@ -156,16 +165,16 @@ export class Network {
     dropsFragments: false,
     translate: (ip, port) => ({ ip, port }),
   };
-  /** The node needs a key for frames that are relayed to and from the peer. */
+  /** Called when a node needs an end-to-end key for relayed frames to or from the peer. */
   onPairWanted: (node: Node, peer: PeerName) => void = () => {};
-  /** One object for an address, as the socket has it. */
+  /** Cache of sender addresses. Like the real socket, the network reuses one object per address. */
   readonly #senders = new Map<string, SocketAddress>();
   readonly #connections: Connection[] = [];
   readonly #events = new EventQueue();
   readonly #random = new SeededRandom(12345);
   #nextConnId = 1;
   #inBrokenGroup = false;
-  /** What is on its way and may be followed by more of its group. */
+  /** The batch in flight, to which further datagrams of the same batch are appended. */
   #arriving: { from: Node; group: number; parts: Uint8Array[] } | null = null;
 
   get nowMs(): number {
@@ -178,7 +187,7 @@ export class Network {
     const localPeer = name as PeerName;
     const plane = new DataPlane(
       { localPeer, lane },
-      // Machines that run the tests may lack libaegis; the data plane can't tell.
+      // By default, AES-GCM stands in for AEGIS because libaegis may not be installed.
       { datagrams, tap, secretbox: plainSecretbox, ...ciphers },
     );
     const node: Node = {
@@ -199,7 +208,9 @@ export class Network {
     return node;
   }
 
-  /** `a` is the end that dialled. @returns both connection ids. */
+  /**
+   * Connects two nodes, with `a` as the initiator. Returns the connection IDs at `a` and at `b`.
+   */
   connect(
     a: Node,
     b: Node,
@@ -242,7 +253,7 @@ export class Network {
     return [aId, bId];
   }
 
-  /** As the session does it: both ends have a new key before one of them seals with it. */
+  /** Rekeys a connection. As in a real session, both ends install the key before either uses it. */
   renewKeys(connId: number, epoch: number): void {
     const ends = this.#connections.find(({ ends }) => ends[0].connId === connId)?.ends ?? [];
     const key = new Uint8Array(32).fill(epoch);
@@ -251,7 +262,7 @@ export class Network {
     this.#pollEvents();
   }
 
-  /** A workload of the node sends; the batch ends with the last frame. */
+  /** Injects a batch of frames from the node's workload and returns the result for each frame. */
   capture(node: Node, ...frames: readonly Uint8Array[]): number[] {
     const reasons = frames.map((frame) =>
       node.plane.handleFrame(frame, 0, frame.length, this.nowMs),
@@ -261,7 +272,7 @@ export class Network {
     return reasons;
   }
 
-  /** Two nodes have agreed on a key; the answer takes 2 ms. @param asking has begun. */
+  /** Simulates an end-to-end key exchange started by `asking`, with a 2 ms round trip. */
   agree(asking: Node, other: Node, key: Uint8Array, epoch: number): void {
     const agreed = { cipher: 'aes-256-gcm', key, epoch } as const;
     this.#events.after(1, () => {
@@ -274,7 +285,7 @@ export class Network {
     });
   }
 
-  /** Lets time pass, jumping from event to event. */
+  /** Advances simulated time, processing each event in order. */
   run(forMs: number): void {
     const endMs = this.nowMs + forMs;
     for (let steps = 0; ; steps++) {
@@ -292,7 +303,7 @@ export class Network {
     this.#events.nowMs = endMs;
   }
 
-  /** A datagram out of nowhere. */
+  /** Delivers an arbitrary datagram to the node from the given source address. */
   inject(node: Node, bytes: Uint8Array, ip: Ip, port = PORT): void {
     this.#deliver(node, [bytes], { ip, port });
   }
@@ -343,7 +354,7 @@ export class Network {
     return null;
   }
 
-  /** Datagrams of a group arrive together, as the kernel hands them over (UDP_GRO). */
+  /** Delivers a batch of datagrams in one buffer, as the kernel does with UDP_GRO. */
   #deliver(to: Node, parts: readonly Uint8Array[], seen: Endpoint): void {
     const key = formatEndpoint(seen);
     const from = this.#senders.get(key) ?? SocketAddress.of(seen);
@@ -403,7 +414,10 @@ export class Network {
   }
 }
 
-/** Strict routes over a list of links, by the walk of docs/reference/wire-protocol.md 7. */
+/**
+ * Computes a peer's forwarding tables from a list of links, using the algorithm in section 7 of
+ * docs/reference/wire-protocol.md.
+ */
 export function routesOf(
   self: PeerName,
   all: readonly PeerName[],
@@ -447,8 +461,8 @@ export function routesOf(
 }
 
 /**
- * Gives all nodes the routes of the links.
- * @param sealing those that know each other's keys
+ * Installs forwarding tables for the given links on every node.
+ * @param sealing Nodes that know each other's keys and so encrypt relayed frames end to end.
  */
 export function setRoutes(
   network: Network,

@@ -1,15 +1,18 @@
-/** Does for a machine what its `io/` does in a router: feeds it, acts for it and keeps its timer. */
+/**
+ * Drives a sans-IO state machine in simulated time. Like the `io/` layer of a real router, it
+ * delivers inputs, performs actions and manages the timer.
+ */
 import type { EventQueue } from './event-queue.js';
 
 export interface DriverOptions {
-  /** When the machine wants `handleTimeout`; Infinity: never. */
+  /** Returns the time at which `handleTimeout` is next due, or Infinity if no timer is set. */
   readonly dueMs: () => number;
   readonly handleTimeout: (nowMs: number) => void;
-  /** Carries out what the machine asks for; called after every input. */
+  /** Performs the state machine's pending actions. Called after every input. */
   readonly drain: (nowMs: number) => void;
-  /** How long the machine takes to come to its next input; 0 unless given. */
+  /** Returns the delay before the next input is processed. Defaults to no delay. */
   readonly lagMs?: (() => number) | undefined;
-  /** It never takes an input in the midst of the caller's work. */
+  /** Whether inputs are always processed asynchronously, as if on a separate thread. */
   readonly hasOwnThread?: boolean;
 }
 
@@ -18,7 +21,9 @@ export class Driver {
   readonly #events: EventQueue;
   readonly #options: DriverOptions;
   #inputAtMs = 0;
-  /** Events can't be cancelled, so only the latest timer counts. */
+  /**
+   * Identifies the latest timer. Scheduled events cannot be cancelled, so older timers are ignored.
+   */
   #timerGeneration = 0;
 
   constructor(events: EventQueue, options: DriverOptions) {
@@ -26,21 +31,21 @@ export class Driver {
     this.#options = options;
   }
 
-  /** Inputs are taken in their order, and only while the process lives. */
+  /** Submits an input. Inputs are processed in order, and are discarded after `kill`. */
   input(feed: (nowMs: number) => void): void {
     const { nowMs } = this.#events;
     const { lagMs, hasOwnThread = false } = this.#options;
     this.#inputAtMs = Math.max(this.#inputAtMs, nowMs + (lagMs?.() ?? 0));
     if (hasOwnThread || this.#inputAtMs > nowMs) {
-      this.#events.at(this.#inputAtMs, () => this.#take(feed));
-    } else this.#take(feed);
+      this.#events.at(this.#inputAtMs, () => this.#process(feed));
+    } else this.#process(feed);
   }
 
   kill(): void {
     this.alive = false;
   }
 
-  #take(feed: (nowMs: number) => void): void {
+  #process(feed: (nowMs: number) => void): void {
     if (!this.alive) return;
     const { nowMs } = this.#events;
     feed(nowMs);

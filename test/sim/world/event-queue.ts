@@ -1,4 +1,7 @@
-/** Simulated time: events in order of time, equal times in the order they were scheduled. */
+/**
+ * Event queue for simulated time. Events run in time order, and ties run in the order in which they
+ * were scheduled.
+ */
 
 interface Event {
   readonly atMs: number;
@@ -8,11 +11,11 @@ interface Event {
 
 export class EventQueue {
   nowMs = 1000;
-  /** A binary heap, earliest first. */
+  /** Binary min-heap ordered by time. */
   readonly #heap: Event[] = [];
   #sequence = 0;
 
-  /** Of the earliest event; Infinity if there is none. */
+  /** Time of the earliest event, or Infinity if the queue is empty. */
   get nextMs(): number {
     return this.#heap[0]?.atMs ?? Infinity;
   }
@@ -33,7 +36,7 @@ export class EventQueue {
     }
   }
 
-  /** Runs all events up to the time, which then is now. */
+  /** Runs all events that are due by `endMs`, then advances the clock to `endMs`. */
   runTo(endMs: number): void {
     for (;;) {
       const first = this.#heap[0];

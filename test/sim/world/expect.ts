@@ -1,10 +1,10 @@
-/** What must hold in a stable simulated network. */
+/** Assertions and convergence checks for simulated meshes. */
 import assert from 'node:assert/strict';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { SimNetwork } from './sim-network.js';
 import type { SimNode } from './sim-node.js';
 
-/** The topology as a router sees it, for comparing. */
+/** Formats a router's view of the topology as a string for comparison. */
 export function viewOf(node: SimNode): string {
   const entries = [...node.mesh.topology.peers.values()].sort((a, b) => a.name - b.name);
   const lines = entries.map(({ name, uid, version, shortId, nickname, connections }) => {
@@ -28,11 +28,14 @@ function hasSameVersions(node: SimNode, other: SimNode): boolean {
   return true;
 }
 
-/** All see the same peers, exactly these, and can reach each by data frames. */
+/**
+ * Returns whether the nodes agree on a topology that contains exactly these nodes, and all have
+ * routes to each other.
+ */
 export function isConverged(nodes: readonly SimNode[]): boolean {
   const [first] = nodes;
   if (first === undefined) return true;
-  // Most calls end here, and views take long.
+  // Compare versions first, because formatting the full topology is slow.
   if (!nodes.every((node) => hasSameVersions(node, first))) return false;
   const names = new Set(nodes.map(({ name }) => name));
   const view = viewOf(first);
@@ -44,7 +47,7 @@ export function isConverged(nodes: readonly SimNode[]): boolean {
   });
 }
 
-/** Every node has a working connection to every other, once. */
+/** Returns whether every node has exactly one established connection to every other node. */
 export function isFullMesh(nodes: readonly SimNode[]): boolean {
   return nodes.every((node) => {
     const connections = node.status().connections.filter(({ state }) => state === 'established');
@@ -56,7 +59,10 @@ export function converge(network: SimNetwork, nodes: readonly SimNode[], limitMs
   network.runUntil(() => isConverged(nodes), limitMs, 'convergence');
 }
 
-/** Follows the data plane's tables: how often a broadcast of the source arrives at each peer. */
+/**
+ * Follows the forwarding tables to count how many copies of a broadcast from `source` reach each
+ * peer.
+ */
 function broadcastDeliveries(
   nodes: readonly SimNode[],
   source: SimNode,
@@ -75,9 +81,10 @@ function broadcastDeliveries(
   return deliveries;
 }
 
-/** Data frames: from every source to every other peer exactly once. */
+/** Asserts that a broadcast frame from any node reaches every other node exactly once. */
 export function assertExactlyOnce(network: SimNetwork, nodes: readonly SimNode[]): void {
-  // Topologies agree before the last routes are recalculated; and somebody may just redial.
+  // Wait until the topology is stable. Routes are recalculated shortly after it converges, and a
+  // peer may still be redialling.
   let view: string;
   do {
     converge(network, nodes, 600_000);
@@ -93,7 +100,7 @@ export function assertExactlyOnce(network: SimNetwork, nodes: readonly SimNode[]
   }
 }
 
-/** All short ids are owned by exactly the peer that carries them. */
+/** Asserts that no two nodes have the same short ID. */
 export function assertUniqueShortIds(nodes: readonly SimNode[]): void {
   const ids = nodes.map((node) => node.mesh.topology.self.shortId);
   assert.equal(new Set(ids).size, nodes.length, `short ids ${ids.join(' ')}`);

@@ -1,4 +1,6 @@
-/** Builds the frames that the tests send. Addresses are of documentation ranges. */
+/**
+ * Builds Ethernet frames and IP packets for tests, using addresses from the documentation ranges.
+ */
 
 import { concatBytes } from '../../../core/bytes.js';
 import { checksumAdd, checksumFinish } from '../../../fastdp/packet/checksum.js';
@@ -44,7 +46,7 @@ export interface Ipv4Shape {
   readonly fragmentOffset?: number;
 }
 
-/** From 192.0.2.1 to 192.0.2.2, payload counting up. */
+/** Builds an IPv4 packet from 192.0.2.1 to 192.0.2.2 with incrementing payload bytes. */
 export function ipv4Packet(shape: Ipv4Shape): Uint8Array {
   const options = shape.options ?? [];
   const headerBytes = 20 + options.length;
@@ -62,7 +64,7 @@ export function ipv4Packet(shape: Ipv4Shape): Uint8Array {
   return packet;
 }
 
-/** From 2001:db8::1 to 2001:db8::2. */
+/** Builds an IPv6 packet from 2001:db8::1 to 2001:db8::2. */
 export function ipv6Packet(payloadBytes: number, nextHeader = 17): Uint8Array {
   const packet = new Uint8Array(40 + payloadBytes);
   packet[0] = 0x60;

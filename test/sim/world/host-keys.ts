@@ -1,6 +1,6 @@
 /**
- * The keys of simulated routers without a password, as if their cards had reached everybody. All
- * simulated routers share what one has found out about a signature, so that none checks it again.
+ * Provides host keys for simulated routers that have no password, as if every public key had
+ * already been distributed. The routers share a cache of signature checks to keep simulations fast.
  */
 import { concatBytes, equalBytes } from '../../../core/bytes.js';
 import { isSignedBy } from '../../../core/crypto/host-key.js';
@@ -18,10 +18,10 @@ interface Check {
 
 export class HostKeys {
   readonly #publicKeys = new Map<PeerName, Uint8Array>();
-  /** By label and signature. BOUNDED by MAX_CHECKS: emptied when it is full. */
+  /** Cached results, keyed by label and signature. BOUNDED by MAX_CHECKS; cleared when full. */
   readonly #checks = new Map<string, Check>();
 
-  /** A copied machine has the key of the other one. */
+  /** Returns the keyring for a peer. The key depends only on the name, so clones share it. */
   of(name: PeerName): KeyBook {
     const hostKey = hostKeyOf(name);
     this.#publicKeys.set(name, hostKey.publicKey);

@@ -1,8 +1,11 @@
 /**
- * What hosts in contact owe each other: no address is handed out that a host in contact uses, no
- * range has two owners that both hand out of it, and what was given twice before they met is shown
- * on both within 30 seconds, for as long as it lasts. Originals ask nobody, so what they hand out
- * is only to be shown on the other side.
+ * Checks the IPAM invariants between hosts that can reach each other:
+ * - A host never allocates an address that a reachable host uses.
+ * - No two hosts allocate from overlapping ranges.
+ * - Both hosts report an earlier duplicate within 30 seconds, and for as long as it exists.
+ *
+ * Legacy peers do not check before allocating, so their duplicates only need to be reported by the
+ * v3 peer.
  */
 import assert from 'node:assert/strict';
 import { formatCidr, formatIpv4, type Ipv4 } from '../../../core/ipv4.js';
@@ -15,20 +18,26 @@ const SHOWN_WITHIN_MS = 30_000;
 interface Contact {
   readonly a: IpamHost;
   readonly b: IpamHost;
-  /** Addresses that both used when they met, or that an original gave since, and when. */
-  readonly doubles: Map<Ipv4, number>;
+  /**
+   * Permitted duplicate addresses and when each appeared. They either predate the connection or
+   * were allocated by a legacy peer.
+   */
+  readonly knownDuplicates: Map<Ipv4, number>;
 }
 
 export class Contacts {
   readonly #contacts = new Map<string, Contact>();
   readonly #ids = new Map<IpamHost, number>();
-  readonly #isOriginal: (name: PeerName) => boolean;
+  readonly #isLegacy: (name: PeerName) => boolean;
 
-  constructor(isOriginal: (name: PeerName) => boolean) {
-    this.#isOriginal = isOriginal;
+  constructor(isLegacy: (name: PeerName) => boolean) {
+    this.#isLegacy = isLegacy;
   }
 
-  /** To be called whenever hosts start, stop, or can reach others than before. */
+  /**
+   * Updates the set of connected pairs. Call this whenever a host starts or stops, or reachability
+   * changes.
+   */
   update(hosts: readonly IpamHost[], nowMs: number, inContact: InContact): void {
     const current = new Set<string>();
     for (const [i, a] of hosts.entries()) {
@@ -38,28 +47,28 @@ export class Contacts {
         current.add(key);
         if (this.#contacts.has(key)) continue;
         const shared = [...a.workloads.keys()].filter((address) => b.workloads.has(address));
-        const doubles = new Map(shared.map((address) => [address, nowMs]));
-        this.#contacts.set(key, { a, b, doubles });
+        const knownDuplicates = new Map(shared.map((address) => [address, nowMs]));
+        this.#contacts.set(key, { a, b, knownDuplicates });
       }
     }
     for (const key of this.#contacts.keys()) if (!current.has(key)) this.#contacts.delete(key);
   }
 
-  /** The host's part of the contact starts anew: it has lost its memory, or stood still. */
+  /** Resets the tracking for a host that has restarted or resumed from a stall. */
   forget(host: IpamHost): void {
     for (const [key, { a, b }] of this.#contacts) {
       if (a === host || b === host) this.#contacts.delete(key);
     }
   }
 
-  /** The moment at which an address is handed out. */
+  /** Asserts that no reachable host uses the address that `host` is allocating. */
   checkGrant(host: IpamHost, address: Ipv4, nowMs: number): void {
-    for (const { a, b, doubles } of this.#contacts.values()) {
+    for (const { a, b, knownDuplicates } of this.#contacts.values()) {
       if (a !== host && b !== host) continue;
       const other = a === host ? b : a;
       if (!other.isUp) continue;
-      if (this.#isOriginal(host.name)) {
-        if (other.workloads.has(address)) doubles.set(address, nowMs);
+      if (this.#isLegacy(host.name)) {
+        if (other.workloads.has(address)) knownDuplicates.set(address, nowMs);
         continue;
       }
       const text = `given out by host${host.name} while host${other.name} uses it`;
@@ -69,22 +78,23 @@ export class Contacts {
 
   check(nowMs: number, statusOf: (host: IpamHost) => IpamStatus): void {
     for (const contact of this.#contacts.values()) {
-      const { a, b, doubles } = contact;
+      const { a, b, knownDuplicates } = contact;
       if (!a.isUp || !b.isUp || a.isSuspended || b.isSuspended) continue;
       const [seenByA, seenByB] = [statusOf(a), statusOf(b)];
-      const originals = [a, b].filter(({ name }) => this.#isOriginal(name));
-      // Of two different ranges the smaller one is left to those who have it.
+      const legacyHosts = [a, b].filter(({ name }) => this.#isLegacy(name));
+      // Hosts with different allocation ranges do not merge their rings, so skip the overlap check
+      // for them.
       const isOneRange = formatCidr(seenByA.universe) === formatCidr(seenByB.universe);
       const isSettled = isOneRange && seenByA.held === null && seenByB.held === null;
-      if (isSettled && originals.length === 0) checkRanges(a, seenByA, b, seenByB);
+      if (isSettled && legacyHosts.length === 0) checkRanges(a, seenByA, b, seenByB);
       for (const address of a.workloads.keys()) {
         if (!b.workloads.has(address)) continue;
         const what = `${formatIpv4(address)} is in use at host${a.name} and host${b.name}`;
-        const sinceMs = doubles.get(address);
+        const sinceMs = knownDuplicates.get(address);
         assert.ok(sinceMs !== undefined, `${what} since they are in contact`);
         if (nowMs - sinceMs <= SHOWN_WITHIN_MS) continue;
         const isShownBy = (seen: IpamStatus, one: IpamHost, other: IpamHost): boolean =>
-          originals.includes(one) || isShown(seen, address, other);
+          legacyHosts.includes(one) || isShown(seen, address, other);
         assert.ok(isShownBy(seenByA, a, b), `${what}, not shown on the first`);
         assert.ok(isShownBy(seenByB, b, a), `${what}, not shown on the second`);
       }

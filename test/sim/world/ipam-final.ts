@@ -1,14 +1,17 @@
-/** What must hold once a network is at rest: nothing is lost, everything can be handed out. */
+/**
+ * Final assertions for IPAM simulations: the hosts converge on one ring, and every address can
+ * still be allocated.
+ */
 import assert from 'node:assert/strict';
 import { formatIpv4 } from '../../../core/ipv4.js';
 import { adviceOf } from '../../support/ipam-advice.js';
 import type { IpamWorld } from './ipam-world.js';
 
 const MINUTE = 60_000;
-/** Requests of a host that wait at the same time. */
-const AT_ONCE = 6;
+/** Number of concurrent allocation requests per host. */
+const CONCURRENT_REQUESTS = 6;
 
-/** All live hosts have the same ring, of live owners only. */
+/** Returns whether all running hosts have the same ring and every owner in it is running. */
 function isSettled(world: IpamWorld): boolean {
   const views = world.up.map((host) => {
     const { entries, held, stranded, duplicates } = host.status();
@@ -23,13 +26,16 @@ function isSettled(world: IpamWorld): boolean {
   return owners.length > 0 && owners.every(({ peer }) => living.has(peer));
 }
 
-/** The dead are removed, everybody else comes back, then addresses are taken until none is left. */
+/** Lets the network converge, then allocates every address to prove that none was leaked. */
 export function expectNothingLost(world: IpamWorld): void {
   expectRest(world);
   expectAllUsable(world);
 }
 
-/** All hosts agree on one ring of living owners, and nothing waits. */
+/**
+ * Heals the network, restarts stopped hosts and removes dead ones. Throws unless all hosts then
+ * converge on one ring.
+ */
 export function expectRest(world: IpamWorld): void {
   world.loss = 0;
   for (const host of world.hosts) host.crashAfter = null;
@@ -39,11 +45,11 @@ export function expectRest(world: IpamWorld): void {
   assert.ok(remover !== undefined);
   for (let round = 0; round < 20 && !isSettled(world); round++) {
     for (const host of world.hosts) if (host.dead) remover.takeOver(host.name);
-    // Somebody must want an address, else nobody needs a ring.
+    // The ring is created only when a host first requests an address.
     if (remover.status().entries.length === 0 && remover.waiting.size === 0) remover.allocate();
     world.run(MINUTE, 20_000);
   }
-  // Whoever waits for what is taken gives up, as clients do.
+  // Cancel requests that are still pending, as real clients would after a timeout.
   for (const host of world.up) {
     for (const id of [...host.waiting.keys()]) host.allocator?.cancel(id, world.nowMs);
     host.drain();
@@ -56,7 +62,7 @@ export function expectRest(world: IpamWorld): void {
   }
 }
 
-/** Every address but the first and the last can be had, from whichever host asks. */
+/** Asserts that every address except the first and last in the range can be allocated. */
 function expectAllUsable(world: IpamWorld): void {
   const usable = world.addresses - 2;
   const inUse = (): number => {
@@ -67,7 +73,7 @@ function expectAllUsable(world: IpamWorld): void {
   for (; inUse() < usable && idle < 6; ) {
     const before = inUse();
     for (const host of world.up) {
-      for (let i = host.waiting.size; i < AT_ONCE; i++) host.allocate();
+      for (let i = host.waiting.size; i < CONCURRENT_REQUESTS; i++) host.allocate();
     }
     world.run(20_000, 20_000);
     idle = inUse() === before ? idle + 1 : 0;

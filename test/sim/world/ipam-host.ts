@@ -1,7 +1,6 @@
 /**
- * One simulated host of the allocator's network: the machine, its disk, and the workloads that were
- * told their addresses. A crash loses all but disk and workloads, and may fall between any two
- * actions of the machine.
+ * One simulated IPAM host: an allocator, its disk and the workloads that have addresses. A crash
+ * can happen between any two allocator actions, and preserves only the disk and the workloads.
  */
 import assert from 'node:assert/strict';
 import { type Cidr, formatIpv4, type Ipv4 } from '../../../core/ipv4.js';
@@ -38,9 +37,9 @@ export interface IpamHostModules extends SignaturesModules {
   readonly nowMs: () => number;
   readonly onUnicast: (to: PeerName, payload: Uint8Array) => void;
   readonly onBroadcast: (payload: Uint8Array) => void;
-  /** A workload is told its address. */
+  /** Called when a workload is granted an address. */
   readonly onGranted: (address: Ipv4) => void;
-  /** What happens, for transcripts and for a seed that failed. */
+  /** Logs an event, for golden transcripts and for debugging a failed seed. */
   readonly trace: (text: string) => void;
 }
 
@@ -53,28 +52,31 @@ const MAX_OLD_DISKS = 8;
 
 export class IpamHost {
   readonly name: PeerName;
-  /** null: down. */
+  /** The running allocator, or null while the host is down. */
   allocator: Allocator | null = null;
-  /** How often it was started. */
+  /** Number of times that the host has started. */
   starts = 0;
-  /** Stands still: nothing that comes is looked at until it wakes. */
+  /** Whether the process is suspended and so handles no messages or timers. */
   isSuspended = false;
-  /** What its allocator says reaches nobody. */
+  /** Whether all outgoing allocator messages are dropped. */
   isMute = false;
-  /** Down for good. */
+  /** Whether the host is permanently down. */
   dead = false;
-  /** What the store holds, and what it held before, oldest first. */
+  /** The persisted state. `oldDisks` holds earlier versions, oldest first. */
   disk: IpamSnapshot | null = null;
   readonly oldDisks: IpamSnapshot[] = [];
-  /** By address: these run with it, whatever the allocator is doing. */
+  /** Running workloads by address. They keep their addresses while the allocator is down. */
   readonly workloads = new Map<Ipv4, Workload>();
   readonly waiting = new Map<RequestId, string>();
   readonly #settling = new Map<RequestId, (refusal: string | null) => void>();
   readonly refusals: string[] = [];
-  /** Of the next actions, how many are carried out before a crash; null: all. */
+  /** Number of actions to perform before crashing, or null if no crash is scheduled. */
   crashAfter: number | null = null;
   onDrained: () => void = () => {};
-  /** What the router does with addresses that others own: see arrival-gate.ts. */
+  /**
+   * Called after joining a network, with the local addresses that other hosts own. See
+   * arrival-gate.ts.
+   */
   onArrived: (strays: readonly StrandedStatus[]) => void = () => {};
   readonly #options: IpamHostOptions;
   readonly #modules: IpamHostModules;
@@ -117,7 +119,7 @@ export class IpamHost {
     );
     const disk = JSON.parse(JSON.stringify(this.disk)) as IpamSnapshot | null;
     this.allocator.start(disk, inUse, nowMs());
-    // Addresses that nobody was told before a crash have no workload.
+    // Release addresses that were persisted but not delivered to a workload before the crash.
     const living = new Set(inUse.map(({ ident }) => ident as string));
     for (const { ident } of this.allocator.list()) {
       if (!living.has(ident)) this.allocator.workloadGone(ident, nowMs());
@@ -132,7 +134,7 @@ export class IpamHost {
     this.crashAfter = null;
   }
 
-  /** The workloads end with it. */
+  /** Shuts the host down permanently, along with its workloads. */
   die(): void {
     this.crash();
     this.dead = true;
@@ -161,7 +163,10 @@ export class IpamHost {
     this.drain();
   }
 
-  /** As quickly as Kubernetes does it. @param settled called once, unless a crash comes first. */
+  /**
+   * Takes over a peer's ranges without a waiting period, as for a deleted Kubernetes node.
+   * @param settled Called once with the result, unless the host crashes first.
+   */
   takeOver(
     target: PeerName,
     force = false,
@@ -173,7 +178,7 @@ export class IpamHost {
     this.drain();
   }
 
-  /** `weave rmpeer` by a user. @param peer in text form */
+  /** Simulates a user running `weave rmpeer` with the given argument. */
   removeAsAdvised(peer: string): void {
     const id = this.allocator?.takeOver(peer, { force: false }, this.#modules.nowMs());
     if (id !== undefined) this.#settling.set(id, () => {});
@@ -185,7 +190,7 @@ export class IpamHost {
     this.drain();
   }
 
-  /** To be called after every input. */
+  /** Performs the allocator's pending actions. Call this after every input. */
   drain(): void {
     for (;;) {
       if (this.crashAfter === 0) this.crash();
@@ -195,7 +200,7 @@ export class IpamHost {
         return;
       }
       if (this.crashAfter !== null) this.crashAfter--;
-      this.#carryOut(action);
+      this.#perform(action);
     }
   }
 
@@ -203,14 +208,14 @@ export class IpamHost {
     return (this.allocator as Allocator).status(this.#modules.nowMs());
   }
 
-  /** What it believes to own. */
+  /** Returns the ranges that this host owns according to its own ring. */
   ownRanges(status: IpamStatus): AddressRange[] {
     return status.entries
       .filter(({ peer }) => peer === this.name)
       .map(({ token, size }) => ({ start: token, end: token + size }));
   }
 
-  /** All that must hold within one host. */
+  /** Asserts that the host's allocations, ranges and counters are consistent with each other. */
   check(status: IpamStatus): void {
     const own = this.ownRanges(status);
     const stranded = new Set(status.stranded.map(({ cidr }) => cidr.address));
@@ -233,7 +238,7 @@ export class IpamHost {
     assert.equal(free + used, size, `host${this.name}: free and used are not all`);
   }
 
-  #carryOut(action: IpamAction): void {
+  #perform(action: IpamAction): void {
     const { trace } = this.#modules;
     const toOthers = (to: string, payload: Uint8Array): void =>
       trace(`host${this.name} tells ${to} ${showBytes(payload)}`);
@@ -270,7 +275,7 @@ export class IpamHost {
           trace(`host${this.name}: ${action.result.code} ${action.result.text}`);
           this.refusals.push(action.result.text);
         } else if (ident !== undefined && 'fresh' in action.result && !action.result.fresh) {
-          // Who asks again has it already.
+          // A repeated request returns the existing address.
           trace(`host${this.name}: ${ident} has its address`);
         } else if (ident !== undefined && action.result.request === 'allocate') {
           this.#grant(ident, action.result.cidr.address);
@@ -289,7 +294,7 @@ export class IpamHost {
   }
 }
 
-/** The stored state after a change, as a journal of changes gives it. */
+/** Returns the persisted state after applying one journal entry. */
 function applied(disk: IpamSnapshot, { head, holders }: IpamChange): IpamSnapshot {
   const owned = new Map(disk.owned.map((holder) => [holder.ident, holder]));
   for (const [ident, holder] of holders) {

@@ -1,4 +1,4 @@
-/** What original routers say and understand of the allocators' messages. */
+/** Converts IPAM messages to the subset that Weave Net 2 sends and understands. */
 import assert from 'node:assert/strict';
 import { decodeState, encodeState } from '../../../ipam/peers/codec.js';
 
@@ -6,8 +6,8 @@ const RING_UPDATE = 1;
 const HANDSHAKE = 3;
 
 /**
- * A message from or to an original: without the fields that it does not have.
- * @param isUnicast then the first byte is the kind of the message
+ * Strips the v3 fields from a message sent to or from a legacy peer.
+ * @param isUnicast Whether the payload is a unicast, which starts with a message type byte.
  */
 export function asOriginal(payload: Uint8Array, isUnicast: boolean): Uint8Array {
   if (!isUnicast) return encodeState({ ...decodeState(payload), healing: null });

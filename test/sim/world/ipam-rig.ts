@@ -1,4 +1,4 @@
-/** A few allocators of ours joined by hand: what one sends is delivered when the test says so. */
+/** Test harness for a few allocators. Messages are queued until the test delivers them. */
 import { type Cidr, formatIpv4, type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
@@ -16,7 +16,7 @@ import { SeededRandom } from './seeded-random.js';
 
 export interface Sent {
   readonly from: PeerName;
-  /** null: to all. */
+  /** The destination peer, or null for a broadcast. */
   readonly to: PeerName | null;
   readonly payload: Uint8Array;
 }
@@ -33,9 +33,9 @@ export interface RigOptions {
   readonly init?: IpamInit;
   readonly tuning?: IpamTuning;
   readonly reclaimAfterMs?: number;
-  /** Peers that behave to others as originals do: nothing tells that they are of our kind. */
+  /** Peers that behave like Weave Net 2 and send no v3 fields. */
   readonly originals?: readonly number[];
-  /** Absent: as without a password. */
+  /** Host keys. Omit to simulate a network without a password. */
   readonly keys?: HostKeys;
 }
 
@@ -45,13 +45,13 @@ export class IpamRig {
   readonly peers = new Map<PeerName, RigPeer>();
   readonly sent: Sent[] = [];
   readonly down = new Set<PeerName>();
-  /** Their names are used by another host, too. */
+  /** Peers whose name is also in use by another host. */
   readonly cloned = new Set<PeerName>();
-  /** In the topology, but nobody is there. */
+  /** Fake peers that appear in the topology but do not exist. */
   readonly invented = new Set<PeerName>();
   nowMs = 1000;
   readonly #options: RigOptions;
-  /** How often each was started. */
+  /** Number of times that each peer has started. */
   readonly #starts = new Map<PeerName, number>();
 
   constructor(names: readonly number[], options: RigOptions = {}) {
@@ -60,7 +60,7 @@ export class IpamRig {
     this.introduce();
   }
 
-  /** All see who is there, and shake hands. */
+  /** Notifies every running allocator of the current peers and completes the range handshakes. */
   introduce(): void {
     for (const peer of this.peers.values()) {
       if (this.down.has(peer.name)) continue;
@@ -98,10 +98,10 @@ export class IpamRig {
       isExcused: () => false,
       admitsOriginals: () => true,
     };
-    // Another life has other luck.
+    // Use a different random seed after a restart.
     const random = new SeededRandom(this.peers.has(localPeer) ? name + this.nowMs : name);
     const modules = { random, mesh, keys: this.#options.keys?.of(localPeer) ?? null };
-    const tuning = this.#isOriginal(localPeer)
+    const tuning = this.#isLegacy(localPeer)
       ? ORIGINAL_TUNING
       : (this.#options.tuning ?? DEFAULT_TUNING);
     const allocator = new Allocator(options, modules, tuning);
@@ -133,7 +133,7 @@ export class IpamRig {
     }
   }
 
-  /** Delivers all that was sent, and what that causes. */
+  /** Delivers all queued messages, including any that are sent in response. */
   deliver(): void {
     for (let message = this.sent.shift(); message !== undefined; message = this.sent.shift()) {
       for (const peer of this.peers.values()) {
@@ -148,7 +148,7 @@ export class IpamRig {
     }
   }
 
-  /** Complete states between all, as periodic gossip brings them. */
+  /** Sends each peer's full state to every other peer, as periodic gossip does. */
   gossip(): void {
     for (const from of this.peers.values()) {
       if (this.down.has(from.name)) continue;
@@ -164,7 +164,7 @@ export class IpamRig {
     this.deliver();
   }
 
-  /** Time passes, with ticks at their times. */
+  /** Advances time, firing each allocator's timers when they are due. */
   pass(durationMs: number, deliver = true): void {
     const endMs = this.nowMs + durationMs;
     for (;;) {
@@ -181,7 +181,10 @@ export class IpamRig {
     this.nowMs = endMs;
   }
 
-  /** @returns the address, or the failure's code; null while the request waits */
+  /**
+   * Requests an address. Returns the address, an error code, or null if the request is still
+   * pending.
+   */
   allocate(name: number, ident: string, subnet: string | null = null): string | null {
     const peer = this.get(name);
     const cidr = subnet === null ? null : parseCidr(subnet);
@@ -217,19 +220,19 @@ export class IpamRig {
     return list.flatMap(({ cidrs }) => cidrs.map(({ address }) => formatIpv4(address)));
   }
 
-  /** Owner by range, as a peer sees it. */
+  /** Returns a peer's view of the ring as `START OWNER` strings. */
   ringOf(name: number): string[] {
     const { entries } = this.get(name).allocator.status(this.nowMs);
     return entries.map(({ token, peer }) => `${formatIpv4(token as Ipv4)} ${peer}`);
   }
 
-  #isOriginal(peer: PeerName): boolean {
+  #isLegacy(peer: PeerName): boolean {
     return (this.#options.originals ?? []).includes(peer);
   }
 
-  /** As an original would have sent or understood it. */
+  /** Strips the v3 fields from the payload if either end is a legacy peer. */
   #asSent(from: PeerName, to: PeerName, payload: Uint8Array, unicast: boolean): Uint8Array {
-    const hasOriginal = this.#isOriginal(from) || this.#isOriginal(to);
-    return hasOriginal ? asOriginal(payload, unicast) : payload;
+    const hasLegacyPeer = this.#isLegacy(from) || this.#isLegacy(to);
+    return hasLegacyPeer ? asOriginal(payload, unicast) : payload;
   }
 }

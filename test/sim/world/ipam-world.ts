@@ -1,7 +1,7 @@
 /**
- * A network of allocators: unicasts and broadcasts with delay and loss, periodic gossip, splits,
- * crashes. Connections that come up carry complete states, as in the mesh. What must never happen
- * is checked after each step.
+ * Simulates a network of allocators with message delay and loss, periodic gossip, partitions and
+ * crashes. As in the real mesh, peers exchange their full state when they connect. Invariants are
+ * checked after each step.
  */
 import assert from 'node:assert/strict';
 import { type Cidr, formatIpv4, type Ipv4 } from '../../../core/ipv4.js';
@@ -20,27 +20,30 @@ import type { SeededRandom } from './seeded-random.js';
 export interface IpamWorldOptions {
   readonly hosts: number;
   readonly universe: Cidr;
-  /** If hosts were started with different ranges. */
+  /** Returns a host's allocation range, for tests in which the ranges differ. */
   readonly universeOf?: (host: PeerName) => Cidr;
   readonly init: (hosts: readonly PeerName[], host: PeerName) => IpamInit;
-  /** Peers that the host was told of at its start; absent: all. */
+  /** Returns the number of peers configured on a host at startup. Defaults to all other hosts. */
   readonly targets?: (host: PeerName) => number;
-  /** These run an original router. */
+  /** Hosts that run Weave Net 2. */
   readonly originals?: readonly number[];
-  /** Hosts run with `--min-protocol-version 3`. */
+  /** Whether the hosts run with `--min-protocol-version 3`. */
   readonly refusesOriginals?: boolean;
-  /** In the topology, but nobody is there. */
+  /** Fake peers that appear in the topology but do not exist. */
   readonly invented?: readonly PeerName[];
-  /** Checks with every address that nobody in contact knows better whose it is. Takes long. */
+  /**
+   * Whether to check on every allocation that no reachable host has a newer owner for the address.
+   * This check is slow.
+   */
   readonly checksOwners?: boolean;
-  /** Hosts begin without any link; `link` and `heal` join them. */
+  /** Whether the hosts begin stopped and isolated. Use `link` or `heal` to connect them. */
   readonly apart?: boolean;
   readonly reclaimAfterMs: number | null;
-  /** Share of messages lost. */
+  /** Fraction of messages lost. */
   readonly loss: number;
   readonly maxDelayMs: number;
   readonly tuning?: IpamTuning;
-  /** Each host has a key, as in a network with a password. */
+  /** Host keys, to simulate a network with a password. */
   readonly keys?: HostKeys;
 }
 
@@ -51,23 +54,23 @@ export interface Forged {
 }
 
 const GOSSIP_MS = 30_000;
-/** Without a heartbeat a connection ends after so long. */
+/** Time without a heartbeat after which a connection is closed. */
 const PEER_TIMEOUT_MS = 60_000;
-/** A name that was used twice counts as such for so long. */
-const RIVAL_MEMORY_MS = 120_000;
+/** How long a peer name counts as duplicated after the clone was last seen. */
+const CLONE_MEMORY_MS = 120_000;
 
 export class IpamWorld {
   readonly hosts: IpamHost[] = [];
   readonly options: IpamWorldOptions;
   readonly #random: SeededRandom;
   readonly #names: readonly PeerName[];
-  readonly #contacts = new Contacts((name) => this.#isOriginal(name));
+  readonly #contacts = new Contacts((name) => this.#isLegacy(name));
   readonly #queue = new EventQueue();
-  /** The part of the network that each host is in. */
+  /** The partition that each host is in. */
   readonly #parts = new Map<PeerName, number>();
-  /** When a second host of that name was last there. */
-  readonly #rivalSeenMs = new Map<PeerName, number>();
-  /** Nothing more is to happen by itself. */
+  /** The last time at which each peer name was used by two hosts. */
+  readonly #cloneSeenMs = new Map<PeerName, number>();
+  /** Whether background load generators should stop. */
   isResting = false;
   loss: number;
 
@@ -93,7 +96,10 @@ export class IpamWorld {
     return new Set(this.#parts.values()).size > 1;
   }
 
-  /** For golden transcripts; also printed with `SIM_TRACE` set, for a seed that failed. */
+  /**
+   * Event log for golden transcripts. Set `SIM_TRACE` to print the events when debugging a failed
+   * seed.
+   */
   journal: string[] | null = null;
 
   #trace(text: string): void {
@@ -101,12 +107,12 @@ export class IpamWorld {
     if (process.env['SIM_TRACE'] !== undefined) console.log(`${this.nowMs} ${text}`);
   }
 
-  /** For what happens beside the allocators. */
+  /** Schedules a callback in simulated time. */
   after(delayMs: number, run: () => void): void {
     this.#queue.after(delayMs, run);
   }
 
-  /** One more host starts, with nothing on its disk. */
+  /** Adds and starts a new host with an empty disk. */
   join(name: PeerName): IpamHost {
     const host = this.#addHost(name);
     this.start(host);
@@ -128,14 +134,17 @@ export class IpamWorld {
     this.#peersChanged();
   }
 
-  /** So quickly that the others never miss it. */
+  /** Restarts a host so quickly that its peers never see it as down. */
   restart(host: IpamHost): void {
     this.#trace(`host${host.name} restarts`);
     host.crash();
     this.start(host);
   }
 
-  /** The process stands still. Its peers drop it after a while; it then is alone when it wakes. */
+  /**
+   * Suspends the host's process. Its peers disconnect after a timeout, which leaves it isolated
+   * when it resumes.
+   */
   suspend(host: IpamHost): void {
     this.#trace(`host${host.name} stands still`);
     host.isSuspended = true;
@@ -153,26 +162,26 @@ export class IpamWorld {
     this.#peersChanged();
   }
 
-  /** The host loses all its links. */
+  /** Isolates the host from all other hosts. */
   cutOff({ name }: IpamHost): void {
     this.#trace(`host${name} is cut off`);
     this.#parts.set(name, -name);
     this.#peersChanged();
   }
 
-  /** A second host with the name and the disk of another starts. */
+  /** Starts a second host with the same peer name and disk contents. */
   clone(host: IpamHost): IpamHost {
     this.#trace(`host${host.name} is cloned`);
-    const twin = this.#addHost(host.name);
-    twin.disk = host.disk;
-    this.#noteRivals(host.name);
-    this.start(twin);
-    return twin;
+    const cloned = this.#addHost(host.name);
+    cloned.disk = host.disk;
+    this.#recordClones(host.name);
+    this.start(cloned);
+    return cloned;
   }
 
   kill(host: IpamHost): void {
     this.#trace(`host${host.name} dies`);
-    this.#noteRivals(host.name);
+    this.#recordClones(host.name);
     host.die();
     this.#peersChanged();
   }
@@ -184,7 +193,7 @@ export class IpamWorld {
     for (const host of this.up) this.#connect(host);
   }
 
-  /** A link comes up: the parts that the two are in become one. */
+  /** Connects two hosts, merging their partitions. */
   link(a: PeerName, b: PeerName): void {
     const [from, to] = [this.#parts.get(a) as number, this.#parts.get(b) as number];
     if (from === to) return;
@@ -205,13 +214,14 @@ export class IpamWorld {
   }
 
   /**
-   * A message that no allocator of ours would write.
-   * @param speaker whose it is said to be; of gossip the neighbour itself
+   * Sends a forged message.
+   * @param speaker The claimed source of a broadcast or unicast. Neighbour gossip always comes from
+   *   the attacker.
    */
-  forge(liar: PeerName, to: PeerName, { state, way, speaker }: Forged): void {
+  forge(attacker: PeerName, to: PeerName, { state, way, speaker }: Forged): void {
     const payload = encodeState(state);
-    this.#send(liar, to, ({ allocator }) => {
-      if (way === 'gossip') allocator?.onGossip(payload, liar, this.nowMs);
+    this.#send(attacker, to, ({ allocator }) => {
+      if (way === 'gossip') allocator?.onGossip(payload, attacker, this.nowMs);
       else if (way === 'broadcast') allocator?.onGossipBroadcast(payload, speaker, this.nowMs);
       else {
         const unicast = encodeUnicast({ type: 'ring-update', state });
@@ -220,7 +230,7 @@ export class IpamWorld {
     });
   }
 
-  /** In steps, each followed by the checks. */
+  /** Advances time in steps, checking the invariants after each step. */
   run(durationMs: number, stepMs = 5_000): void {
     const endMs = this.nowMs + durationMs;
     while (this.nowMs < endMs) {
@@ -229,7 +239,10 @@ export class IpamWorld {
     }
   }
 
-  /** No address is owned or used twice by hosts in contact, and each host agrees with itself. */
+  /**
+   * Asserts that each host is internally consistent and that connected hosts have no address
+   * conflicts.
+   */
   check(): void {
     const statuses = new Map<IpamHost, IpamStatus>();
     for (const host of this.up) {
@@ -246,13 +259,11 @@ export class IpamWorld {
     const init = this.options.init(this.#names, name);
     const { reclaimAfterMs } = this.options;
     const universe = this.options.universeOf?.(name) ?? this.options.universe;
-    const tuning = this.#isOriginal(name)
-      ? ORIGINAL_TUNING
-      : (this.options.tuning ?? DEFAULT_TUNING);
+    const tuning = this.#isLegacy(name) ? ORIGINAL_TUNING : (this.options.tuning ?? DEFAULT_TUNING);
     const host = new IpamHost(
       { name, universe, init, reclaimAfterMs, tuning },
       {
-        keys: (!this.#isOriginal(name) && this.options.keys?.of(name)) || null,
+        keys: (!this.#isLegacy(name) && this.options.keys?.of(name)) || null,
         isSigned: this.options.keys?.isSigned,
         random: this.#random,
         nowMs: () => this.nowMs,
@@ -295,35 +306,41 @@ export class IpamWorld {
     return host;
   }
 
-  #isOriginal(name: PeerName): boolean {
+  #isLegacy(name: PeerName): boolean {
     return (this.options.originals ?? []).includes(name);
   }
 
   #asSent(from: PeerName, to: PeerName, payload: Uint8Array, isUnicast: boolean): Uint8Array {
-    const hasOriginal = this.#isOriginal(from) || this.#isOriginal(to);
-    return hasOriginal ? asOriginal(payload, isUnicast) : payload;
+    const hasLegacyPeer = this.#isLegacy(from) || this.#isLegacy(to);
+    return hasLegacyPeer ? asOriginal(payload, isUnicast) : payload;
   }
 
-  /** As the mesh tells: entries under our name that others know and that are not ours. */
+  /**
+   * Returns whether another host has recently used this peer name, as the real mesh would report.
+   */
   #isCloned(name: PeerName): boolean {
-    this.#noteRivals(name);
-    const seenMs = this.#rivalSeenMs.get(name) ?? Number.NEGATIVE_INFINITY;
-    return this.nowMs - seenMs <= RIVAL_MEMORY_MS;
+    this.#recordClones(name);
+    const seenMs = this.#cloneSeenMs.get(name) ?? Number.NEGATIVE_INFINITY;
+    return this.nowMs - seenMs <= CLONE_MEMORY_MS;
   }
 
-  #noteRivals(name: PeerName): void {
-    const rivals = this.hosts.filter((host) => host.name === name && !host.dead);
-    if (rivals.length > 1) this.#rivalSeenMs.set(name, this.nowMs);
+  #recordClones(name: PeerName): void {
+    const sameName = this.hosts.filter((host) => host.name === name && !host.dead);
+    if (sameName.length > 1) this.#cloneSeenMs.set(name, this.nowMs);
   }
 
-  /** The moment at which an address is handed out. */
+  /** Checks the invariants at the moment when an address is allocated. */
   #checkGrant(host: IpamHost, address: Ipv4): void {
     this.#contacts.checkGrant(host, address, this.nowMs);
     if (this.options.checksOwners === true) this.#checkOwner(host, address);
     assert.ok(!host.workloads.has(address), `${formatIpv4(address)} given out twice here`);
   }
 
-  /** Tokens stay, and versions rise: who has more of them has the newer ring. */
+  /**
+   * Asserts that no reachable host has a newer ring entry that assigns the address to another peer.
+   * Tokens are never removed and versions only increase, so a missing token or a lower version
+   * means a stale ring.
+   */
   #checkOwner(host: IpamHost, address: Ipv4): void {
     const known = new Map(host.status().entries.map(({ token, version }) => [token, version]));
     for (const other of this.up) {
@@ -350,17 +367,17 @@ export class IpamWorld {
     const host = this.#host(to);
     if (host === undefined || !this.#connected(from, to)) return;
     if (!reliable && this.#random.chance(this.loss)) return;
-    const life = host.allocator;
+    const instance = host.allocator;
     this.#queue.after(this.#random.float() * this.options.maxDelayMs, () => {
-      // What is on its way when a connection breaks is lost.
-      if (host.allocator !== life || !host.isUp || !this.#connected(from, to)) return;
+      // Messages in flight are lost when the connection breaks.
+      if (host.allocator !== instance || !host.isUp || !this.#connected(from, to)) return;
       if (host.isSuspended) return;
       deliver(host);
       host.drain();
     });
   }
 
-  /** Complete states both ways to and from those that it can reach. */
+  /** Exchanges full state between the host and up to three reachable peers. */
   #connect(host: IpamHost): void {
     const others = this.up.filter(
       (o) => o.name !== host.name && this.#connected(o.name, host.name),
@@ -396,34 +413,34 @@ export class IpamWorld {
     }
   }
 
-  /** Ticks and periodic gossip of one life of a host. */
+  /** Schedules the host's timers and periodic gossip until it next stops. */
   #schedule(host: IpamHost): void {
-    const life = host.allocator;
-    // As the runner does: the timer follows every input.
+    const instance = host.allocator;
+    // Re-arm the timer after every input, as the real IPAM runner does.
     let armedMs = Number.POSITIVE_INFINITY;
     const arm = (): void => {
-      const atMs = Math.max(this.nowMs, life?.nextTimeout()?.atMs ?? armedMs);
-      if (host.allocator !== life || atMs >= armedMs) return;
+      const atMs = Math.max(this.nowMs, instance?.nextTimeout()?.atMs ?? armedMs);
+      if (host.allocator !== instance || atMs >= armedMs) return;
       armedMs = atMs;
       this.#queue.at(atMs, () => {
         if (armedMs === atMs) tick();
       });
     };
     const tick = (): void => {
-      if (host.allocator !== life || life === null) return;
+      if (host.allocator !== instance || instance === null) return;
       armedMs = Number.POSITIVE_INFINITY;
       if (host.isSuspended) {
         armedMs = this.nowMs + 1_000;
         this.#queue.after(1_000, tick);
         return;
       }
-      life.handleTimeout(this.nowMs);
+      instance.handleTimeout(this.nowMs);
       host.drain();
       arm();
     };
     host.onDrained = arm;
     const gossip = (): void => {
-      if (host.allocator !== life || life === null) return;
+      if (host.allocator !== instance || instance === null) return;
       const others = this.up.filter(
         (o) => o.name !== host.name && this.#connected(o.name, host.name),
       );

@@ -1,6 +1,6 @@
 /**
- * The overlay `fastdp` of a simulated router: the real machine of its paths, with the kernel's
- * tables in memory. The kernel forwards frames between two hosts only.
+ * The `fastdp` overlay of a simulated router. It runs the real path state machine against in-memory
+ * kernel tables, and supports only two hosts.
  */
 
 import { type Ip, parseIp } from '../../../core/ip.js';
@@ -25,8 +25,8 @@ import { ipOfName, type SimNetwork } from './sim-network.js';
 import type { Underlay } from './underlay.js';
 
 const WORKLOAD_MTU = 1376;
-const NOBODY = parseIp('0.0.0.0');
-/** `WNK`, as the heartbeats of our routers have it. */
+const UNSPECIFIED_IP = parseIp('0.0.0.0');
+/** The `WNK` marker that v3 routers put in their heartbeats. */
 const MARK = [0x57, 0x4e, 0x4b, 1];
 
 class Tables implements PathTables {
@@ -47,7 +47,7 @@ class Tables implements PathTables {
   refuse(): void {}
 
   expectHeartbeats(uid: bigint): void {
-    this.noted.set(uid, { count: 0, remoteIp: NOBODY, rest: new Uint8Array(8) });
+    this.noted.set(uid, { count: 0, remoteIp: UNSPECIFIED_IP, rest: new Uint8Array(8) });
   }
 
   ignoreHeartbeats(uid: bigint): void {
@@ -74,7 +74,10 @@ export class KernelPath implements Overlay {
   readonly #paths: KernelPaths;
   readonly #driver: Driver;
 
-  /** @param others by IP address; this one is added. */
+  /**
+   * Creates the overlay and registers it in `others`, which maps each host's IP address to its
+   * overlay.
+   */
   constructor({ events, underlay }: SimNetwork, name: PeerName, others: Map<Ip, KernelPath>) {
     this.#underlay = underlay;
     this.#others = others;
@@ -98,7 +101,7 @@ export class KernelPath implements Overlay {
     });
   }
 
-  /** A workload sends a frame to one of the other host. @returns whether the kernel takes it. */
+  /** Sends a workload frame to the other host. Returns false if the kernel path cannot carry it. */
   forward(bytes: number, arrive: () => void): boolean {
     const [route] = this.#tables.routes.values();
     if (route === undefined || bytes > route.maxFrameBytes) return false;

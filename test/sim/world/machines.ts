@@ -1,6 +1,6 @@
 /**
- * The product's machines that a simulated router may have beside its mesh. Add them before time
- * passes, so that they are there for its first connection.
+ * Adds the DNS and IPAM state machines to a simulated router. Add them before advancing time, so
+ * that they are registered before the first connection.
  */
 import type { Cidr, Ipv4 } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
@@ -14,7 +14,7 @@ import type { SimNode } from './sim-node.js';
 
 const NAMES_TICK_MS = 500;
 const UNIVERSE: Cidr = { address: 0x0a20_0000 as Ipv4, prefixLength: 12 };
-/** As the first hosts of a network that have voted. */
+/** The peers that initially share the allocation range. */
 const SEEDS = [1, 2, 3] as PeerName[];
 
 export function addNames(node: SimNode): Names {
@@ -29,10 +29,13 @@ export function addNames(node: SimNode): Names {
   return names;
 }
 
-/** An allocator on the real mesh. It has no disk; for that, see ipam-world.ts. */
+/**
+ * An allocator connected to the real mesh, without persistence. Use ipam-world.ts to simulate
+ * disks.
+ */
 export class SimAllocator {
   readonly machine: Allocator;
-  /** That workloads were given. */
+  /** Addresses granted to workloads so far. */
   readonly addresses: Ipv4[] = [];
   readonly #driver: Driver;
   readonly #sender: GossipSender;
@@ -60,13 +63,13 @@ export class SimAllocator {
     });
     this.#sender = mesh.registerChannel(this.#channel());
     mesh.onPeersChanged(() => {
-      // Comes in the midst of an input of the mesh.
+      // Defer the notification, because this callback runs while the mesh is handling an input.
       events.after(0, () => this.#driver.input((nowMs) => machine.handlePeersChanged(nowMs)));
     });
     this.#driver.input((nowMs) => machine.start(null, [], nowMs));
   }
 
-  /** One address for a workload; in `addresses` once it is given. */
+  /** Requests an address for a workload. The address is appended to `addresses` when granted. */
   allocate(ident: string): void {
     const request = { ident, subnet: null, watched: false };
     this.#driver.input((nowMs) => this.machine.allocate(request, nowMs));
@@ -112,7 +115,7 @@ function meshViewOf({ mesh, clock }: SimNode): IpamMeshView {
   };
 }
 
-/** A router with all that gossips. */
+/** A simulated router with DNS names and an allocator. */
 export interface FullHost {
   readonly node: SimNode;
   readonly names: Names;

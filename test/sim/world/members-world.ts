@@ -1,6 +1,6 @@
 /**
- * Hosts that tell each other of members, without the rest of a mesh: everybody on one side has a
- * session with everybody else there. Messages arrive in a random order, but in order on each link.
+ * Simulates the membership protocol without the rest of the mesh. Hosts in the same partition are
+ * fully connected. Messages are delivered in order on each link, and in random order across links.
  */
 
 import assert from 'node:assert/strict';
@@ -15,18 +15,20 @@ import { readRoster } from '../../../mesh/members/roster.js';
 import { HostKeys } from './host-keys.js';
 import { SeededRandom } from './seeded-random.js';
 
-/** The password of every network here. */
+/** The initial password of every simulated network. */
 export const FIRST_PASSWORD = `weave3-${'A'.repeat(64)}`;
 
-/** First byte of the message that can contain a roster. */
+/** Type byte of the message that can carry a membership list. */
 const TELL = 2;
 
-/** For all tests of a process: a check takes longer than all the rest. */
+/**
+ * Signature cache shared by all tests in the process, because verification dominates the run time.
+ */
 const { isSigned } = new HostKeys();
 
 const keys = new Map<number, HostKey>();
 
-/** The same for each number, in all tests of a process. */
+/** Returns a deterministic host key for the given number, cached across tests. */
 export function keyNumber(number: number): HostKey {
   const key = keys.get(number) ?? new HostKey(new SeededRandom(number).bytes(32));
   keys.set(number, key);
@@ -35,7 +37,7 @@ export function keyNumber(number: number): HostKey {
 
 interface Link {
   readonly ends: readonly [MemberHost, MemberHost];
-  /** For the first, and for the second end. */
+  /** Messages waiting to be delivered to each of the two ends. */
   readonly queues: readonly [Uint8Array[], Uint8Array[]];
   isOpen: boolean;
 }
@@ -58,12 +60,12 @@ export class MemberHost {
   readonly key: HostKey;
   readonly members: Members;
   readonly exchange: MembersExchange;
-  /** A bit for each part of a divided network that it reaches. */
+  /** Bitmask of the partitions that this host can reach. */
   side = 1;
   isOn = true;
-  /** Why sessions of it were refused. */
+  /** Reasons for which this host's sessions were rejected. */
   readonly rejections = new Set<string>();
-  /** Has a session with these. */
+  /** Hosts with which this host has a session. */
   readonly neighbours = new Set<MemberHost>();
 
   constructor({ name, password, key, state }: MemberHostOptions, world: MembersWorld) {
@@ -101,11 +103,11 @@ export class MembersWorld {
   readonly random: SeededRandom;
   readonly hosts: MemberHost[] = [];
   nowMs = 0;
-  /** Messages, and their bytes. */
+  /** Total messages and bytes sent. */
   readonly traffic = { messages: 0, bytes: 0 };
-  /** By connection. */
+  /** Links by connection ID. */
   readonly #links = new Map<number, Link>();
-  /** Queues with messages. */
+  /** Queues that have undelivered messages. */
   readonly #waiting: Waiting[] = [];
   #lastConnId = 0;
 
@@ -120,19 +122,19 @@ export class MembersWorld {
     return host;
   }
 
-  /** Names 1 … count. */
+  /** Adds hosts named 1 to `count`. */
   addMany(count: number): MemberHost[] {
     return Array.from({ length: count }, (_, i) => this.add({ name: i + 1 }));
   }
 
-  /** The process ends; `add` with its state starts it again. */
+  /** Stops a host. To restart it, call `add` with its saved state. */
   stop(host: MemberHost): void {
     host.isOn = false;
     this.#cut();
     this.hosts.splice(this.hosts.indexOf(host), 1);
   }
 
-  /** Ends sessions between the sides, and begins those that are missing. */
+  /** Closes sessions that cross a partition and opens any that are missing within one. */
   connect(): void {
     this.#cut();
     for (const [i, a] of this.hosts.entries()) {
@@ -142,7 +144,7 @@ export class MembersWorld {
     }
   }
 
-  /** Runs until nothing happens for as long as members wait for each other. */
+  /** Delivers messages and fires timers until no timer is due within 20 seconds. */
   settle(limitMs = 60_000): void {
     const endMs = this.nowMs + limitMs;
     for (;;) {
@@ -156,7 +158,7 @@ export class MembersWorld {
     }
   }
 
-  /** Delivers at most so many messages. */
+  /** Delivers at most `count` messages. */
   deliver(count: number): void {
     for (const { exchange } of this.hosts) exchange.settle(this.nowMs);
     for (let left = count; left > 0; left--) {
@@ -194,12 +196,12 @@ export class MembersWorld {
     }
     host.rejections.add(`${rejection.reason} ${rejection.byPeer ? 'there' : 'here'}`);
     this.#forget(host, other, connId);
-    // The other end reads what has been sent before it notices the end.
+    // Keep the link until the other end has read the messages that were already sent.
     if (link.isOpen) link.isOpen = false;
     else this.#links.delete(connId);
   }
 
-  /** One end has closed the link, and the other one has read all. */
+  /** Deletes a closed link once all of its messages have been delivered. */
   #endClosed(connId: number): void {
     const link = this.#links.get(connId);
     if (link === undefined || link.isOpen || link.queues.some(({ length }) => length > 0)) return;
@@ -252,7 +254,7 @@ export class MembersWorld {
 const areTogether = (a: MemberHost, b: MemberHost): boolean =>
   (a.side & b.side) !== 0 && a.isOn && b.isOn;
 
-/** No host is ever told a roster that has removed it. */
+/** Asserts that a host is never sent a membership list from which it has been removed. */
 function checkSecrecy(payload: Uint8Array, to: MemberHost): void {
   if (payload[0] !== TELL) return;
   const message = decodeMessage(payload);

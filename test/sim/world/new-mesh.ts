@@ -1,4 +1,4 @@
-/** The machine of a mesh, with the options and the overlay that a test does not care about. */
+/** Creates a `Mesh` state machine with default options and a stub overlay for tests. */
 import { silentLogger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { Mesh } from '../../../mesh/mesh.js';
@@ -7,23 +7,23 @@ import type { Overlay } from '../../../mesh/overlay.js';
 import { membersOf } from '../../support/members.js';
 import { SeededRandom } from './seeded-random.js';
 
-const nothing = (): void => {};
+const noop = (): void => {};
 
-/** Never establishes anything. */
+/** Returns a stub overlay that never establishes a connection. */
 const quietOverlay = (): Overlay => ({
   name: 'sleeve',
-  onEvent: nothing,
-  prepare: nothing,
-  confirm: nothing,
-  stop: nothing,
-  handleControl: nothing,
-  setForwarding: nothing,
-  forgetPeer: nothing,
+  onEvent: noop,
+  prepare: noop,
+  confirm: noop,
+  stop: noop,
+  handleControl: noop,
+  setForwarding: noop,
+  forgetPeer: noop,
 });
 
 export interface NewMeshOptions extends Partial<MeshOptions> {
   readonly name: PeerName;
-  /** Instead of `members`; null or left out: none. */
+  /** Network password, used if `members` is not given. Defaults to no password. */
   readonly password?: Uint8Array | null;
 }
 

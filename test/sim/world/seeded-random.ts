@@ -1,4 +1,7 @@
-/** Randomness that repeats from its seed (the public-domain generator sfc32). */
+/**
+ * Deterministic random number generator for simulations, based on the public-domain sfc32
+ * algorithm.
+ */
 import type { Random } from '../../../core/random.js';
 
 export class SeededRandom implements Random {
@@ -47,9 +50,9 @@ export class SeededRandom implements Random {
 }
 
 /**
- * Runs a simulation for several seeds. `SIM_SEED` runs a single one; a failure names its seed.
- * `SIM_SKIP` leaves out so many of the first ones, to share the work among processes.
- * @param first differs between tests so that they do not all see the same luck
+ * Runs a simulation once per seed, and includes the seed in any error. Set `SIM_SEED` to run a
+ * single seed, or `SIM_SKIP` to offset the seeds when splitting the work across processes.
+ * @param first The first seed. Use a different value in each test to vary the random sequences.
  */
 export function forSeeds(first: number, count: number, run: (random: SeededRandom) => void): void {
   const wanted = process.env['SIM_SEED'];

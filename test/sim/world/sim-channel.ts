@@ -1,4 +1,7 @@
-/** A gossip channel for simulations: a growing set of words, and counts of what arrived how. */
+/**
+ * A gossip channel for simulations. Its state is a grow-only set of words, and it records the
+ * broadcasts and unicasts that it receives.
+ */
 import { fromUtf8, utf8 } from '../../../core/bytes.js';
 import { DecodeError } from '../../../core/errors.js';
 import type { PeerName } from '../../../core/peer-name.js';
@@ -23,7 +26,7 @@ export class Words implements GossipData {
 export class SimChannel implements GossipChannel {
   readonly name: string;
   readonly words = new Set<string>();
-  /** Word → how often a broadcast brought it. */
+  /** Number of times that each word was received by broadcast. */
   readonly broadcasts = new Map<string, number>();
   readonly unicasts: { readonly source: PeerName; readonly text: string }[] = [];
 
@@ -31,7 +34,10 @@ export class SimChannel implements GossipChannel {
     this.name = name;
   }
 
-  /** The word `poison` makes it fail, as a channel does that finds a contradiction. */
+  /**
+   * Merges received words and returns the new ones. Throws on the word `poison`, to simulate
+   * invalid gossip.
+   */
   onGossip(payload: Uint8Array): GossipData | null {
     const news = decode(payload).filter((word) => !this.words.has(word));
     for (const word of news) this.words.add(word);

@@ -1,7 +1,7 @@
 /**
- * A seeded network of routers in one process: latency, cut links, blocked UDP, partitions, crashes.
- * Time jumps from event to event. Addresses are 10.0.0.N (10.0.1.0 follows 10.0.0.255), all routers
- * listen on port 6783.
+ * Deterministic simulation of a network of routers in one process, with latency, link failures,
+ * blocked UDP, partitions and crashes. Time jumps from event to event. Routers have consecutive
+ * addresses from 10.0.0.1 and listen on port 6783.
  */
 
 import assert from 'node:assert/strict';
@@ -33,22 +33,27 @@ export class SimNetwork implements SimWorld {
   readonly options: SimNetworkOptions;
   readonly hostKeys = new HostKeys();
   readonly underlay: Underlay;
-  /** Share of lost packets: heartbeats of `SimOverlay` are gone, TCP resends after RESEND_MS. */
+  /**
+   * Fraction of packets lost. `SimOverlay` heartbeats are dropped, and TCP data is delayed by
+   * RESEND_MS.
+   */
   loss = 0;
   slowLink: SlowLink | null = null;
-  /** What messages by TCP take longer than datagrams. */
+  /** Extra delay for TCP messages compared with data plane datagrams. */
   tcpDelayMs = 0;
   journal: string[] | null = null;
-  /** Somebody on the way passes each call back to its caller. */
+  /** Whether an on-path attacker reflects each connection back to the host that dialled it. */
   reflectsCalls = false;
   readonly #nodes = new Map<string, SimNode>();
-  /** Pairs of addresses that cannot speak TCP, or UDP. */
+  /**
+   * Address pairs that cannot communicate at all. `#udpBlocked` holds pairs that can use only TCP.
+   */
   readonly #cut = new Set<string>();
   readonly #udpBlocked = new Set<string>();
   #nextConnId = 1;
   #nextPort = 40_000;
 
-  /** Addresses that nobody can call: a router in between lets nothing in. */
+  /** Addresses that accept no inbound connections, as if behind NAT. */
   readonly closed = new Set<string>();
 
   constructor(random: SeededRandom, options: Partial<SimNetworkOptions> = {}) {
@@ -65,21 +70,21 @@ export class SimNetwork implements SimWorld {
     return [...this.#nodes.values()];
   }
 
-  /** @param ip by default from the name */
+  /** Adds and starts a router. By default, its IP address is derived from its name. */
   addNode(options: SimNodeOptions, ip: string = ipOfName(options.name)): SimNode {
     const node = new SimNode({ password: this.options.password, ...options }, parseIp(ip), this);
     this.#nodes.set(node.ip, node);
     return node;
   }
 
-  /** Names 1 … count, not connected. */
+  /** Adds unconnected routers named 1 to `count`. */
   addNodes(count: number, options: Partial<SimNodeOptions> = {}): SimNode[] {
     return Array.from({ length: count }, (_, i) =>
       this.addNode({ ...options, name: (i + 1) as PeerName }),
     );
   }
 
-  /** The process dies and a new one starts with the same name at the same address. */
+  /** Kills a router and starts a new one with the same name and address. */
   restart(node: SimNode, options: Partial<SimNodeOptions> = {}): SimNode {
     node.kill();
     return this.addNode({ name: node.name, ...options }, node.ip);
@@ -145,7 +150,7 @@ export class SimNetwork implements SimWorld {
     });
   }
 
-  /** A random open connection is reset. @returns false if there is none. */
+  /** Resets a random open connection. Returns false if there are no connections. */
   breakConnection(): boolean {
     const sockets = this.nodes.flatMap((node) => [...node.sockets.values()]);
     if (sockets.length === 0) return false;
@@ -157,11 +162,11 @@ export class SimNetwork implements SimWorld {
     this.events.runTo(this.nowMs + durationMs);
   }
 
-  /** Runs until the condition holds. @throws if it does not within the time. */
+  /** Runs the simulation until the condition is true, and fails the test after `limitMs`. */
   runUntil(condition: () => boolean, limitMs: number, what: string): void {
     const endMs = this.nowMs + limitMs;
     while (!condition()) {
-      // Describing all nodes takes longer than they do.
+      // Build the failure message only on timeout, because `describe` is slow.
       if (this.nowMs >= endMs) {
         assert.fail(`${what}: not within ${limitMs} ms\n${this.describe()}`);
       }
@@ -169,7 +174,7 @@ export class SimNetwork implements SimWorld {
     }
   }
 
-  /** For failure messages. */
+  /** Formats every node's connections for an assertion message. */
   describe(): string {
     const lines = this.nodes.map((node) => {
       const connections = node

@@ -1,6 +1,6 @@
 /**
- * One simulated router: a Mesh with its sockets, overlay and a channel of words. Other machines of
- * the product are added to it; see machines.ts.
+ * One simulated router: a `Mesh` with its sockets, overlays and a test gossip channel. See
+ * machines.ts for adding DNS and IPAM.
  */
 
 import type { Clock } from '../../../core/clock.js';
@@ -24,19 +24,22 @@ import type { SimHost, SimWire, SimWorld } from './sim-world.js';
 
 const EPOCH_MS = 1_700_000_000_000;
 
-/** A machine that is asked from time to time whether it is due. */
+/** A state machine whose timer is polled periodically. */
 interface Polled {
   nextTimeout(): { readonly atMs: number };
   handleTimeout(nowMs: number): void;
 }
 
 export interface SimNodeOptions extends NewMeshOptions {
-  /** Names of channels that this router implements; `words` if absent. */
+  /** Names of the gossip channels that this router implements. Defaults to `words`. */
   readonly channels?: readonly string[];
   readonly overlays?: readonly string[];
-  /** Others instead of these, e.g. one that carries frames. */
+  /** Overlay implementations to use instead of `overlays`, such as a real data plane. */
   readonly dataPaths?: readonly (Overlay & { kill(): void })[];
-  /** How long the router takes to come to its next input, in milliseconds; 0 unless given. */
+  /**
+   * Returns the delay in milliseconds before the router processes its next input. Defaults to no
+   * delay.
+   */
   readonly lagMs?: () => number;
 }
 
@@ -49,7 +52,7 @@ export class SimNode implements SimHost {
     wallMs: () => EPOCH_MS + this.network.nowMs,
   };
   readonly mesh: Mesh;
-  /** null: the host has no password. */
+  /** The membership state, or null if the host has no password. */
   readonly members: Members | null;
   readonly overlays: readonly SimOverlay[];
   readonly channels = new Map<string, SimChannel>();
@@ -57,12 +60,12 @@ export class SimNode implements SimHost {
   readonly sockets = new Map<number, SimWire>();
   readonly gone: PeerName[] = [];
   targets: readonly string[] = [];
-  /** Who has kept the name of this host. */
+  /** The host that won this host's peer name in a collision, or null if the name was not lost. */
   lostTo: NameHolder | null = null;
-  /** To other routers, by TCP. */
+  /** Total bytes sent to other routers over TCP. */
   bytesSent = 0;
   readonly #driver: Driver;
-  /** All that ends with the process. */
+  /** Components to stop when the process dies. */
   readonly #parts: { kill(): void }[] = [];
 
   constructor(options: SimNodeOptions, ip: Ip, network: SimWorld) {
@@ -93,7 +96,7 @@ export class SimNode implements SimHost {
     for (const name of options.channels ?? ['words']) this.#addChannel(new SimChannel(name));
     this.mesh.onPeerGone((name) => this.gone.push(name));
     this.mesh.onPending = () => {
-      // Comes in the midst of calls as well; acting later keeps the order of things simple.
+      // Defer the work, because this callback can run during another call into the mesh.
       network.events.after(0, () => this.input((nowMs) => this.mesh.handlePending(nowMs)));
     };
     this.input((nowMs) => this.mesh.start(nowMs));
@@ -122,19 +125,22 @@ export class SimNode implements SimHost {
     this.input((nowMs) => this.mesh.connect(items, replace, nowMs));
   }
 
-  /** Feeds the mesh and does what it asks for, if the process lives. */
+  /** Passes an input to the mesh and performs the resulting actions. Does nothing after `kill`. */
   input(feed: (nowMs: number) => void): void {
     this.#driver.input(feed);
   }
 
-  /** Runs one more machine in this process. */
+  /** Runs an additional state machine that stops when this router does. */
   drive(options: DriverOptions): Driver {
     const driver = new Driver(this.network.events, options);
     this.#parts.push(driver);
     return driver;
   }
 
-  /** Instead of `drive`, for a machine that the mesh and the test call directly. */
+  /**
+   * Polls a state machine's timer. Use this instead of `drive` if the mesh or the test calls the
+   * state machine directly.
+   */
   poll(machine: Polled, everyMs: number): void {
     if (!this.alive) return;
     const { nowMs, events } = this.network;
@@ -142,12 +148,12 @@ export class SimNode implements SimHost {
     events.after(everyMs, () => this.poll(machine, everyMs));
   }
 
-  /** Everything stops, and the other ends of its sockets aren't told. */
+  /** Stops the router without closing its sockets, so its peers are not notified. */
   losePower(): void {
     for (const part of this.#parts) part.kill();
   }
 
-  /** The process dies; the kernel resets its sockets. */
+  /** Kills the router process and resets its sockets, as the kernel would. */
   kill(): void {
     this.losePower();
     for (const socket of [...this.sockets.values()]) socket.close(false);
@@ -183,7 +189,7 @@ export class SimNode implements SimHost {
         this.network.dial(this, action.target, action.direct);
         break;
       case 'probe':
-        // Simulated sockets know at once when their other end is gone.
+        // Probes are unnecessary, because simulated sockets detect a closed peer immediately.
         break;
       case 'name-lost':
         this.lostTo = action.holder;

@@ -1,6 +1,6 @@
 /**
- * An overlay without frames: heartbeats fly through the simulated network unless UDP is blocked
- * between the two, and are acknowledged over TCP as sleeve does.
+ * A simulated overlay that carries heartbeats but no frames. Heartbeats cross the simulated network
+ * unless UDP is blocked, and are acknowledged over TCP, as in sleeve.
  */
 import type { PeerName } from '../../../core/peer-name.js';
 import type {
@@ -56,7 +56,7 @@ export class SimOverlay implements Overlay {
     this.onEvent({ type: 'attributes', connId, attributes: { mtu: 1400 } });
   }
 
-  /** A heartbeat arrived from the network. */
+  /** Handles a heartbeat received from the network. */
   handleHeartbeat(connectionUid: bigint): void {
     for (const [connId, link] of this.links) {
       if (!this.#alive || link.peering.connectionUid !== connectionUid) continue;
@@ -72,13 +72,13 @@ export class SimOverlay implements Overlay {
     this.links.delete(connId);
   }
 
-  /** The process died. */
+  /** Stops the overlay when the router process dies. */
   kill(): void {
     this.#alive = false;
     this.links.clear();
   }
 
-  /** Workloads here exchange a frame with others there. */
+  /** Simulates workload traffic between this host and the peer. */
   talk(peer: PeerName): void {
     this.onEvent({ type: 'active', peer });
   }

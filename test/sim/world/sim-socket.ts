@@ -1,10 +1,11 @@
 /**
- * One end of a simulated TCP connection. Bytes arrive in order, cut at random places, after a
- * random delay; while the two hosts cannot reach each other they wait, as TCP would resend them.
+ * One end of a simulated TCP connection. Bytes arrive in order after a random delay, split at
+ * random offsets. While the hosts cannot reach each other, data stays queued, as with TCP
+ * retransmission.
  */
 import type { SimHost, SimWire, SimWorld } from './sim-world.js';
 
-/** How often a sender whose host is cut off tries again. */
+/** Retransmission interval while the peer is unreachable. */
 const RESEND_MS = 250;
 const BLOCKED_MS = 300;
 
@@ -20,7 +21,7 @@ export class SimSocket implements SimWire {
   closed = false;
   readonly #network: SimWorld;
   readonly #queue: Item[] = [];
-  /** When the last of them arrives. */
+  /** Arrival time of the last queued item. */
   #arrivalMs = 0;
   #blocked = false;
 
@@ -30,7 +31,10 @@ export class SimSocket implements SimWire {
     this.#network = network;
   }
 
-  /** @returns false if the socket is blocked now; its node hears when it no longer is. */
+  /**
+   * Queues bytes for sending. Returns false if the socket is now blocked; the mesh is notified when
+   * it becomes writable.
+   */
   write(bytes: Uint8Array): boolean {
     if (this.closed) return true;
     const { random, events, options } = this.#network;
@@ -56,7 +60,7 @@ export class SimSocket implements SimWire {
     this.#send({ type: graceful ? 'end' : 'reset' });
   }
 
-  /** The network resets the connection; both ends notice. */
+  /** Resets the connection at both ends. */
   breakOff(): void {
     this.#receive({ type: 'reset' });
     if (this.peer !== null) this.peer.#receive({ type: 'reset' });
@@ -72,7 +76,7 @@ export class SimSocket implements SimWire {
     events.at(this.#arrivalMs, () => this.#deliver());
   }
 
-  /** The first one; called once for each. */
+  /** Delivers the oldest queued item. One call is scheduled per item. */
   #deliver(): void {
     const { peer } = this;
     if (peer !== null && !this.#network.reachable(this.node.ip, peer.node.ip)) {

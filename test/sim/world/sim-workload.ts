@@ -1,6 +1,6 @@
 /**
- * A workload that behaves as Linux: it asks for a MAC address by ARP, three times and a second
- * apart, keeps what waits for the answer, and answers questions and pings.
+ * A simulated workload that resolves addresses like Linux. It sends up to three ARP requests one
+ * second apart and queues frames until a reply arrives. It also answers ARP requests and pings.
  */
 
 import {
@@ -17,16 +17,16 @@ import type { SimNode, SimNodeOptions } from './sim-node.js';
 
 const ALL = 0xffff_ffff_ffff;
 const ARP = 0x0806;
-/** A local experimental one. */
+/** EtherType of simulated pings (IEEE 802 local experimental). */
 const PING = 0x88b5;
 const [REQUEST, REPLY] = [1, 2];
-const MAX_QUESTIONS = 3;
-const QUESTION_MS = 1_000;
+const MAX_ARP_REQUESTS = 3;
+const ARP_RETRY_MS = 1_000;
 
 interface Neighbour {
-  /** null: nobody has answered so far. */
+  /** The neighbour's MAC address, or null while it is unresolved. */
   mac: number | null;
-  /** Frames that wait for the answer. */
+  /** Frames queued until the ARP reply arrives. */
   readonly waiting: Uint8Array[];
 }
 
@@ -36,7 +36,10 @@ export interface WorkloadHost {
   readonly workload: SimWorkload;
 }
 
-/** A router with the real data plane, which lags as the router does, and one workload. */
+/**
+ * Adds a router with a real data plane and one workload. `lagMs` applies to both the router and the
+ * data plane.
+ */
 export function addWorkloadHost(network: SimNetwork, options: SimNodeOptions): WorkloadHost {
   const path = new DataPath(network, options.name, options.lagMs);
   const node = network.addNode({ ...options, dataPaths: [path] });
@@ -45,23 +48,23 @@ export function addWorkloadHost(network: SimNetwork, options: SimNodeOptions): W
 
 class SimWorkload {
   readonly ip: number;
-  /** Numbers of answered pings. */
+  /** Sequence numbers of the pings that were answered. */
   readonly answered = new Set<number>();
-  /** How often each question of others arrived. */
+  /** Number of copies received of each ARP request. */
   readonly questions = new Map<string, number>();
   readonly #mac: number;
   readonly #path: DataPath;
   readonly #network: SimNetwork;
   readonly #neighbours = new Map<number, Neighbour>();
-  #asked = 0;
+  #requestsSent = 0;
 
-  /** @param number makes its addresses. */
+  /** Creates a workload whose IP and MAC addresses are derived from `number`. */
   constructor(network: SimNetwork, path: DataPath, number: number) {
     this.#network = network;
     this.#path = path;
     this.ip = 0x0a28_0000 + number;
     this.#mac = 0x0200_0000_0000 + number;
-    path.onFrame = (frame) => this.#take(frame);
+    path.onFrame = (frame) => this.#receive(frame);
   }
 
   ping(target: number, number: number): void {
@@ -77,19 +80,19 @@ class SimWorkload {
     }
     const neighbour: Neighbour = { mac: null, waiting: [frame] };
     this.#neighbours.set(target, neighbour);
-    this.#ask(target, neighbour, MAX_QUESTIONS);
+    this.#resolve(target, neighbour, MAX_ARP_REQUESTS);
   }
 
-  #ask(target: number, neighbour: Neighbour, left: number): void {
+  #resolve(target: number, neighbour: Neighbour, left: number): void {
     if (neighbour.mac !== null) return;
     if (left === 0) {
-      // What waits is lost, and the next frame begins anew.
+      // Drop the queued frames. The next frame restarts address resolution.
       this.#neighbours.delete(target);
       return;
     }
-    // Linux leaves the address empty that it asks for; here a number tells questions apart.
-    this.#send(arpFrame(REQUEST, this.#mac, this.ip, ++this.#asked, target), ALL);
-    this.#network.events.after(QUESTION_MS, () => this.#ask(target, neighbour, left - 1));
+    // Linux leaves the target MAC address empty. Put a counter there to identify each request.
+    this.#send(arpFrame(REQUEST, this.#mac, this.ip, ++this.#requestsSent, target), ALL);
+    this.#network.events.after(ARP_RETRY_MS, () => this.#resolve(target, neighbour, left - 1));
   }
 
   #send(frame: Uint8Array, to: number): void {
@@ -98,19 +101,19 @@ class SimWorkload {
     this.#path.capture(frame);
   }
 
-  #take(frame: Uint8Array): void {
+  #receive(frame: Uint8Array): void {
     const isArp = readU16(frame, 12) === ARP;
     if (isArp && readU16(frame, 20) === REQUEST) {
-      const question = `${readU32(frame, 28)} ${readU48(frame, 32)}`;
-      this.questions.set(question, (this.questions.get(question) ?? 0) + 1);
+      const requestKey = `${readU32(frame, 28)} ${readU48(frame, 32)}`;
+      this.questions.set(requestKey, (this.questions.get(requestKey) ?? 0) + 1);
     }
     const to = readU48(frame, 0);
     if (to !== ALL && to !== this.#mac) return;
-    if (isArp) this.#takeArp(frame);
-    else this.#takePing(frame);
+    if (isArp) this.#receiveArp(frame);
+    else this.#receivePing(frame);
   }
 
-  #takeArp(frame: Uint8Array): void {
+  #receiveArp(frame: Uint8Array): void {
     const [mac, ip] = [readU48(frame, 22), readU32(frame, 28)];
     const isForUs = readU16(frame, 20) === REQUEST && readU32(frame, 38) === this.ip;
     let neighbour = this.#neighbours.get(ip);
@@ -124,7 +127,7 @@ class SimWorkload {
     if (isForUs) this.#send(arpFrame(REPLY, this.#mac, this.ip, mac, ip), mac);
   }
 
-  #takePing(frame: Uint8Array): void {
+  #receivePing(frame: Uint8Array): void {
     const [number, from, to] = [readU32(frame, 16), readU32(frame, 20), readU32(frame, 24)];
     if (to !== this.ip) return;
     if (readU16(frame, 14) === REPLY) this.answered.add(number);

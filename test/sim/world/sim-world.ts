@@ -1,4 +1,4 @@
-/** What the parts of the simulation see of each other. */
+/** Interfaces shared by the components of the mesh simulation. */
 import type { Mesh } from '../../../mesh/mesh.js';
 import type { EventQueue } from './event-queue.js';
 import type { HostKeys } from './host-keys.js';
@@ -7,11 +7,11 @@ import type { SeededRandom } from './seeded-random.js';
 export interface SimNetworkOptions {
   readonly minLatencyMs: number;
   readonly maxLatencyMs: number;
-  /** Of a write to leave its socket blocked for a while. */
+  /** Probability that a write blocks its socket for a short time. */
   readonly blockProbability: number;
-  /** Writes arrive in two pieces, cut at a random place. */
+  /** Whether each write is split in two at a random offset. */
   readonly cutsWrites: boolean;
-  /** Of all hosts that are not given another one; null: none. */
+  /** Default password for all hosts, or null for no password. */
   readonly password: Uint8Array | null;
 }
 
@@ -21,9 +21,9 @@ export interface SimWorld {
   readonly random: SeededRandom;
   readonly options: SimNetworkOptions;
   readonly hostKeys: HostKeys;
-  /** What happens, for golden transcripts; null: nobody reads it. */
+  /** Event log for golden transcripts, or null if logging is disabled. */
   readonly journal: string[] | null;
-  /** How long bytes of TCP take from one address to another. */
+  /** Returns the delay for sending TCP data from one address to another. */
   latencyMs(from: string, to: string, bytes: number): number;
   reachable(a: string, b: string): boolean;
   sendDatagram(from: string, to: string, overlay: string, connectionUid: bigint): void;
@@ -32,7 +32,10 @@ export interface SimWorld {
 
 /** One end of a TCP connection. */
 export interface SimWire {
-  /** @returns false if the socket is blocked now; its node hears when it no longer is. */
+  /**
+   * Queues bytes for sending. Returns false if the socket is now blocked; the mesh is notified when
+   * it becomes writable.
+   */
   write(bytes: Uint8Array): boolean;
   close(graceful: boolean): void;
   breakOff(): void;

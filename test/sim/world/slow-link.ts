@@ -1,24 +1,29 @@
-/** The only link between a site and all other hosts: what does not pass at once waits. */
+/**
+ * Simulates a bandwidth-limited link between one site and all other hosts. Excess traffic is
+ * queued.
+ */
 import type { EventQueue } from './event-queue.js';
 
-/** Headers of Ethernet, IP and TCP. */
+/** Combined size of the Ethernet, IP and TCP headers. */
 const OVERHEAD_BYTES = 66;
 
 export class SlowLink {
   readonly #events: EventQueue;
   readonly #site: ReadonlySet<string>;
   readonly #bytesPerMs: number;
-  /** By direction. */
+  /**
+   * Time at which the link becomes idle in each direction. The key is true for outbound traffic.
+   */
   readonly #freeAtMs = new Map<boolean, number>();
 
-  /** @param site addresses. */
+  /** Creates the link. `site` holds the IP addresses of the hosts behind it. */
   constructor(events: EventQueue, site: ReadonlySet<string>, bytesPerMs: number) {
     this.#events = events;
     this.#site = site;
     this.#bytesPerMs = bytesPerMs;
   }
 
-  /** @returns how long the bytes take in the queue and on the link; 0 if they need not pass it. */
+  /** Returns the queueing and transmission delay, or 0 if the traffic does not cross the link. */
   passMs(from: string, to: string, bytes: number): number {
     const isOut = this.#site.has(from);
     if (isOut === this.#site.has(to)) return 0;

@@ -1,7 +1,7 @@
 /**
- * A member that speaks for others. It has a key, the password and sessions like any host. But what
- * it says on a gossip channel is what LIES make of what it has heard there; for another attack, add
- * a line to them. It also changes broadcasts that it relays, which keep the name of their source.
+ * A malicious member that impersonates other hosts. It has a key, the password and normal sessions,
+ * but it gossips forged messages built by FORGERS. It also tampers with the broadcasts that it
+ * relays, which keep their original source. To add an attack, add an entry to FORGERS.
  */
 import { concatBytes, utf8 } from '../../../core/bytes.js';
 import { HostKey } from '../../../core/crypto/host-key.js';
@@ -17,19 +17,19 @@ import { entry, link, linkMap } from '../../support/topology.js';
 import type { SimNetwork } from './sim-network.js';
 import type { SimNode } from './sim-node.js';
 
-const LAST = 2n ** 64n - 1n;
+const MAX_UINT64 = 2n ** 64n - 1n;
 const NOW_S = 1_700_000_000;
 const MAX_HEARD = 50;
 const HOSTNAME = 'stolen.weave.local.';
 
-/** @param heard earlier on this channel, by anybody */
-type Lie = (thief: Thief, victim: PeerName, heard: Uint8Array) => Uint8Array;
+/** Builds a forged payload. `heard` is a message previously received on the same channel. */
+type Forger = (attacker: Thief, victim: PeerName, heard: Uint8Array) => Uint8Array;
 
-const LIES: Readonly<Record<string, Lie>> = {
+const FORGERS: Readonly<Record<string, Forger>> = {
   topology: ({ network: { random }, node }, victim) => {
     const links = random.chance(0.5) ? [] : [link(node.name)];
-    const uid = random.pick([LAST, node.mesh.topology.peers.get(victim)?.uid ?? 1n]);
-    const version = random.pick([LAST, LAST / 2n, 2n ** 32n, 1_000n]);
+    const uid = random.pick([MAX_UINT64, node.mesh.topology.peers.get(victim)?.uid ?? 1n]);
+    const version = random.pick([MAX_UINT64, MAX_UINT64 / 2n, 2n ** 32n, 1_000n]);
     const forged = entry(victim, { uid, version, shortId: 1, connections: linkMap(links) });
     if (random.chance(0.5)) return encodeTopology([forged]);
     return encodeChanges([{ kind: 'complete', entry: forged }]);
@@ -62,7 +62,7 @@ const LIES: Readonly<Record<string, Lie>> = {
   pair: damaged,
 };
 
-/** What somebody has said, but for a byte. */
+/** Returns a copy of a received message with one byte corrupted. */
 function damaged({ network: { random } }: Thief, _victim: PeerName, heard: Uint8Array): Uint8Array {
   const payload = heard.slice();
   payload[random.below(payload.length)] = random.below(256);
@@ -74,42 +74,44 @@ export class Thief {
   readonly node: SimNode;
   readonly keys: { readonly hostKey: HostKey; readonly keyOf: () => null };
   readonly #senders = new Map<string, GossipSender>();
-  /** BOUNDED by MAX_HEARD for each channel. */
+  /** Recently received messages, by channel. BOUNDED by MAX_HEARD per channel. */
   readonly #heard = new Map<string, Uint8Array[]>();
 
   constructor(network: SimNetwork, name: PeerName) {
     this.network = network;
     this.keys = { hostKey: new HostKey(network.random.bytes(32)), keyOf: () => null };
     this.node = network.addNode({ name, channels: [] });
-    for (const channel of Object.keys(LIES)) {
-      this.#senders.set(channel, this.node.mesh.registerChannel(this.#liar(channel)));
+    for (const channel of Object.keys(FORGERS)) {
+      this.#senders.set(channel, this.node.mesh.registerChannel(this.#maliciousChannel(channel)));
     }
   }
 
-  /** On a random channel, to some or all. */
+  /**
+   * Sends a forged message about the victim on a random channel, by gossip, broadcast or unicast.
+   */
   speakFor(victim: PeerName): void {
     const { random } = this.network;
     const [channel, sender] = random.pick([...this.#senders]);
     const payload = this.#forge(channel, victim);
     if (payload === null) return;
     const typed = random.chance(0.5) ? payload : concatBytes(Uint8Array.of(1), payload);
-    const ways = [
+    const sendMethods = [
       () => sender.neighbours(dataOf(payload)),
       () => sender.broadcast(dataOf(payload)),
       () => sender.unicast(victim, typed),
     ];
-    random.pick(ways)();
+    random.pick(sendMethods)();
   }
 
   #forge(channel: string, victim: PeerName): Uint8Array | null {
     const heard = this.#heard.get(channel) ?? [];
-    const lie = LIES[channel] as Lie;
-    const needsSource = lie === damaged || channel === 'IPallocation';
+    const forger = FORGERS[channel] as Forger;
+    const needsSource = forger === damaged || channel === 'IPallocation';
     if (needsSource && heard.length === 0) return null;
-    return lie(this, victim, heard.length === 0 ? utf8('') : this.network.random.pick(heard));
+    return forger(this, victim, heard.length === 0 ? utf8('') : this.network.random.pick(heard));
   }
 
-  #liar(name: string): AnyChannel {
+  #maliciousChannel(name: string): AnyChannel {
     const hear = (payload: Uint8Array): null => {
       const heard = this.#heard.get(name) ?? [];
       if (payload.length > 0) heard.push(payload.slice());

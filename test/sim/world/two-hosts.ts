@@ -1,4 +1,7 @@
-/** Two simulated hosts with all overlays, a workload on each, and an underlay that has faults. */
+/**
+ * Two simulated hosts with both overlays and one workload each, connected by an underlay that
+ * supports fault injection.
+ */
 import { utf8 } from '../../../core/bytes.js';
 import type { Ip } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
@@ -20,7 +23,7 @@ interface Host {
   readonly node: SimNode;
   readonly sleeve: DataPath;
   readonly kernel: KernelPath;
-  /** Frames that the workload got. */
+  /** Number of frames that the workload has received. */
   received: number;
 }
 
@@ -29,12 +32,14 @@ export class TwoHosts {
   readonly underlay: Underlay;
   readonly a: Host;
   readonly b: Host;
-  /** As ICMP has told the workload at `a`. */
+  /** Packet size used by the workload on `a`. ICMP "fragmentation needed" messages reduce it. */
   #packetBytes = WORKLOAD_MTU;
 
   /**
-   * @param inKernel the kernel forwards; otherwise there is a password. @param delayMs one way.
-   * @param lagMs how late the thread of a data plane comes to its next input
+   * Creates and connects the two hosts.
+   * @param inKernel Whether to use fastdp. Otherwise the hosts have a password and use sleeve.
+   * @param delayMs One-way delay of the underlay.
+   * @param lagMs Returns the delay before a data plane thread processes its next input.
    */
   constructor(
     random: SeededRandom,
@@ -77,8 +82,8 @@ export class TwoHosts {
   }
 
   /**
-   * The workload at `a` sends a packet every 20 ms, as long as TCP would make them.
-   * @returns for how long nothing arrived at most, in milliseconds.
+   * Sends a full-sized packet from `a` to `b` every 20 ms. Returns the longest gap in delivery, in
+   * milliseconds.
    */
   stream(durationMs: number): number {
     let [silentMs, longestMs] = [0, 0];
@@ -92,17 +97,17 @@ export class TwoHosts {
     return longestMs;
   }
 
-  /** What `weave status connections` has about each end. */
+  /** Returns the connection status at each end, as shown by `weave status connections`. */
   connections(): (ConnectionStatus | undefined)[] {
     return [this.a, this.b].map(({ node }) => node.status().connections[0]);
   }
 
-  /** The round trip as `a` measures it. */
+  /** The RTT and loss statistics measured by `a`. */
   get way(): LinkStatus | undefined {
     return this.a.sleeve.plane.status(this.network.nowMs).links[0];
   }
 
-  /** Both ways, TCP as well. */
+  /** Takes the link down or brings it up, in both directions and for both UDP and TCP. */
   setDown(isDown: boolean): void {
     this.underlay.isDown = isDown;
     if (isDown) this.network.cut(this.a.node, this.b.node);

@@ -1,4 +1,4 @@
-/** Two routers with a connection, and frames of their workloads. */
+/** Test fixture with two connected data planes, and helpers that build workload frames. */
 import type { DataCipher } from '../../../mesh/overlay.js';
 import { Network, type Node, setRoutes } from './data-planes.js';
 import { ethernet, ipv4Packet, MAC_A, MAC_ALL, MAC_B } from './frames.js';
@@ -17,7 +17,7 @@ export interface Pair {
   readonly bId: number;
 }
 
-/** a ─── b, running long enough to know everything. */
+/** Connects two data planes and runs them until the connection is established. */
 export function pair(cipher: DataCipher, change: (network: Network) => void = () => {}): Pair {
   const network = new Network();
   change(network);
@@ -34,7 +34,7 @@ export const arp = (source: number) =>
 export const udp = (bytes: number, df: boolean, source = MAC_A, destination = MAC_B) =>
   ethernet(0x0800, ipv4Packet({ payloadBytes: bytes - 20, df }), source, destination);
 
-/** Both MACs known at both ends. */
+/** Exchanges ARP frames so that both ends learn both MAC addresses. */
 export function greet({ network, a, b }: Pair): void {
   network.capture(a, arp(MAC_A));
   network.run(5);

@@ -1,4 +1,7 @@
-/** What happens to the datagrams of simulated data planes. TCP is up to SimNetwork. */
+/**
+ * Simulates the UDP underlay between data planes: loss, delay, reordering, corruption, MTUs and
+ * NAT. `SimNetwork` simulates TCP.
+ */
 import type { Ip } from '../../../core/ip.js';
 import { SocketAddress } from '../../../core/socket-address.js';
 import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
@@ -10,41 +13,44 @@ import type { SeededRandom } from './seeded-random.js';
 const NEAR_MS = 0.1;
 const SPREAD_MS = 1;
 const LATE_MS = 20;
-/** How long address translation remembers a port that nobody uses. */
+/** Idle timeout of a NAT mapping. */
 const MAPPING_MS = 30_000;
 const PORT = 6783;
 
 interface Mapping {
   port: number;
   usedMs: number;
-  /** When the host last sent to each address, if nobody else may answer; null: everybody may. */
+  /**
+   * The last time that the host sent to each endpoint, for a NAT that admits only replies. Null for
+   * a full-cone NAT.
+   */
   readonly answers: Map<string, number> | null;
 }
 
 type Receiver = (datagram: Uint8Array, from: SocketAddress) => void;
 
 export class Underlay {
-  /** Share of datagrams that get lost, by the address of their sender; `loss` for others. */
+  /** Fraction of datagrams lost, by source address. Other sources use `loss`. */
   readonly lossFrom = new Map<Ip, number>();
   loss = 0;
-  /** One way; up to SPREAD_MS are added to it. */
+  /** One-way delay. Up to SPREAD_MS of jitter is added. */
   delayMs = NEAR_MS;
-  /** Shares of datagrams that arrive twice, or after later ones. */
+  /** Fraction of datagrams that are duplicated. `late` is the fraction that is reordered. */
   duplicates = 0;
   late = 0;
-  /** Share of datagrams that arrive with one bit changed, as if they had no checksum. */
+  /** Fraction of datagrams that arrive with one bit flipped, undetected by any checksum. */
   bitErrors = 0;
-  /** Largest IP packet that the systems send unfragmented; they refuse longer ones. */
+  /** Path MTU known to the kernel. Sending a larger packet with DF set fails with EMSGSIZE. */
   systemMtu = 1500;
-  /** Largest one that arrives unfragmented; longer ones vanish. */
+  /** Actual path MTU. Larger packets with DF set are silently dropped. */
   mtu = 1500;
   isDown = false;
-  /** `FROM TO`: no datagram passes in this direction. */
+  /** Directions in which all datagrams are dropped, as `FROM_IP TO_IP` strings. */
   readonly blocked = new Set<string>();
   readonly #events: EventQueue;
   readonly #random: SeededRandom;
   readonly #receivers = new Map<Ip, Receiver>();
-  /** Of hosts behind address translation, by address. */
+  /** NAT mappings, by host address. */
   readonly #mappings = new Map<Ip, Mapping>();
 
   constructor(events: EventQueue, random: SeededRandom) {
@@ -52,14 +58,14 @@ export class Underlay {
     this.#random = random;
   }
 
-  /** Datagrams for the host go here from now on. */
+  /** Registers the receiver for datagrams sent to this address. */
   listen(ip: Ip, receive: Receiver): void {
     this.#receivers.set(ip, receive);
   }
 
   /**
-   * From now on the host is behind address translation, or has a new port there.
-   * @param isStrict only those to whom the host has sent get through.
+   * Puts the host behind a NAT, or gives it a new external port if it is already behind one.
+   * @param isStrict Whether the NAT admits only endpoints that the host has sent to.
    */
   translate(ip: Ip, isStrict = false): void {
     const port = (this.#mappings.get(ip)?.port ?? 40_000) + 1;
@@ -67,7 +73,7 @@ export class Underlay {
     this.#mappings.set(ip, { port, usedMs: this.#events.nowMs, answers });
   }
 
-  /** What a UDP socket does. @returns null if the system takes the datagram. */
+  /** Sends a datagram as a UDP socket would. Returns the send failure, or null on success. */
   sendDatagram(fromIp: Ip, { bytes, way, df, connId }: SentDatagram): SendFailure | null {
     const packetBytes = bytes.length + OUTER_HEADER_BYTES[4];
     if (df && packetBytes > this.systemMtu) {
@@ -78,16 +84,18 @@ export class Underlay {
     const port = this.#sourcePort(fromIp, `${to.ip} ${to.port}`);
     const from = SocketAddress.of({ ip: fromIp, port });
     this.sendPacket(fromIp, packetBytes, df, () => {
-      // What arrives twice is decrypted in place twice.
+      // Copy the datagram for each delivery, because the receiver decrypts it in place.
       const copy = bytes.slice();
       this.#corrupt(copy);
-      if (!this.#leadsTo(to.ip, to.port, `${fromIp} ${port}`)) return;
+      if (!this.#isReachable(to.ip, to.port, `${fromIp} ${port}`)) return;
       this.#receivers.get(to.ip)?.(copy, from);
     });
     return null;
   }
 
-  /** @param packetBytes of the IP packet. */
+  /**
+   * Sends an IP packet of `packetBytes` bytes and calls `arrive` for each copy that is delivered.
+   */
   sendPacket(fromIp: Ip, packetBytes: number, df: boolean, arrive: () => void): void {
     const random = this.#random;
     if (this.isDown || (df && packetBytes > this.mtu)) return;
@@ -101,8 +109,8 @@ export class Underlay {
   }
 
   /**
-   * The port from which datagrams of the host that leave now seem to come.
-   * @param to `IP PORT`
+   * Returns the host's external source port and refreshes its NAT mapping.
+   * @param to The destination, as `IP PORT`.
    */
   #sourcePort(ip: Ip, to: string): number {
     const mapping = this.#mappings.get(ip);
@@ -114,8 +122,11 @@ export class Underlay {
     return mapping.port;
   }
 
-  /** Whether datagrams to this port reach the host now. @param from `IP PORT` */
-  #leadsTo(ip: Ip, port: number, from: string): boolean {
+  /**
+   * Returns whether a datagram to this port currently reaches the host.
+   * @param from The source, as `IP PORT`.
+   */
+  #isReachable(ip: Ip, port: number, from: string): boolean {
     const mapping = this.#mappings.get(ip);
     if (mapping === undefined) return port === PORT;
     const { answers, usedMs } = mapping;
@@ -123,7 +134,7 @@ export class Underlay {
     return mapping.port === port && this.#events.nowMs - sentMs <= MAPPING_MS;
   }
 
-  /** @param bytes of a datagram that arrives; changed in place. */
+  /** Flips one random bit in place, with probability `bitErrors`. */
   #corrupt(bytes: Uint8Array): void {
     const random = this.#random;
     if (!random.chance(this.bitErrors)) return;
