@@ -105,7 +105,9 @@ e2e('the kernel forwards unencrypted traffic, even with a router killed', [], as
 });
 
 e2eOnOneStage('two hosts with a password', (lab) => startPair(lab, [DNS_ON_LOOPBACK], PASSWORD), {
-  'IPAM gives distinct addresses from the range, and refuses one that is in use': async (pair) => {
+  'IPAM allocates distinct addresses from the range, and refuses one that is in use': async (
+    pair,
+  ) => {
     const [web, db] = pair.workloads;
     for (const { ipv4 } of [web, db]) assert.match(ipv4, /^10\.36\.0\.\d+$/);
     assert.notEqual(web.ipv4, db.ipv4);

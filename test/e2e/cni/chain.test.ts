@@ -1,8 +1,8 @@
 /**
- * The CNI plugin in one list with the reference plugins of Debian: ports of the host that lead to
- * a pod, limits of bandwidth, addresses of another plugin.
+ * Tests the CNI plugin chained with Debian's reference plugins: portmap, bandwidth and host-local.
  *
  *   pods ── [h1] ──── [h2]
+ *
  *
  * @tools cni-plugins iptables
  */
@@ -21,16 +21,22 @@ const HOST_PORT = 18080;
 const PORTS = {
   portMappings: [{ hostPort: HOST_PORT, containerPort: POD_PORT, protocol: 'tcp' }],
 };
-/** Without CHECK: version 1.1.1 looks for its rules of IPv6 even where a pod has no such one. */
+/**
+ * The tests skip CHECK for portmap, because version 1.1.1 expects IPv6 rules even for a pod that
+ * has none.
+ */
 const PORTMAP = { type: 'portmap', capabilities: { portMappings: true } };
 const STREAM_BYTES = 3_000_000;
 const STREAM_TIMEOUT_MS = 60_000;
-/** Bits per second, and bits at once. */
+/** Bandwidth limit in bits per second, and burst size in bits. */
 const RATE = 8_000_000;
 const BURST = 1_000_000;
 
-/** A list on a host whose router runs, or null with the reason as the test's. */
-async function listOn(t: TestContext, host: Host, plugins: readonly ChainedPlugin[]) {
+/**
+ * Starts the host's router and returns a plugin chain. Skips the test and returns null if a plugin
+ * is missing.
+ */
+async function startChain(t: TestContext, host: Host, plugins: readonly ChainedPlugin[]) {
   const chain = new CniChain(host, plugins);
   if (chain.missing.length > 0) {
     t.skip(`needs the Debian package containernetworking-plugins: no ${chain.missing.join(', ')}`);
@@ -40,7 +46,7 @@ async function listOn(t: TestContext, host: Host, plugins: readonly ChainedPlugi
   return chain;
 }
 
-/** Sends a stream to where a pod listens. @returns milliseconds until all of it has arrived. */
+/** Sends a TCP stream to a listener in the pod. Returns the transfer time in milliseconds. */
 async function stream(host: Host, pod: string, from: string, to: string, port: number) {
   const argv = [process.execPath, AGENT, 'receive', `${POD_PORT}`];
   const receiver = host.lab.start(pod, argv, { label: `receive-${pod}-${port}` });
@@ -52,27 +58,27 @@ async function stream(host: Host, pod: string, from: string, to: string, port: n
   return sent.ms;
 }
 
-const rulesOf = async ({ lab, netns }: Host): Promise<string> =>
+const listRuleset = async ({ lab, netns }: Host): Promise<string> =>
   (await lab.exec(netns, ['nft', 'list', 'ruleset'])).stdout;
 
-e2e('a port of the host leads to a pod by portmap', ['iptables', 'nft'], async (lab, t) => {
+e2e('portmap forwards a host port to a pod', ['iptables', 'nft'], async (lab, t) => {
   const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  const chain = await listOn(t, h1, [{ type: 'weave-net' }, PORTMAP]);
+  const chain = await startChain(t, h1, [{ type: 'weave-net' }, PORTMAP]);
   if (chain === null) return;
   lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
   const pod = { id: 'p1', netns: lab.addNetns('p1') };
   const address = addressOf(await chain.add(pod, PORTS));
   await stream(h1, pod.netns, h2.netns, h1.address, HOST_PORT);
   await stream(h1, pod.netns, h1.netns, h1.address, HOST_PORT);
-  // Its own host port leads back to a pod through the bridge's port it came from.
+  // Hairpin traffic: the pod connects to its own host port.
   await stream(h1, pod.netns, pod.netns, h1.address, HOST_PORT);
-  assert.match(await rulesOf(h1), new RegExp(`${address}:${POD_PORT}`));
+  assert.match(await listRuleset(h1), new RegExp(`${address}:${POD_PORT}`));
   await chain.del(pod, PORTS);
-  assert.doesNotMatch(await rulesOf(h1), new RegExp(`${address}:${POD_PORT}`));
+  assert.doesNotMatch(await listRuleset(h1), new RegExp(`${address}:${POD_PORT}`));
   assert.ok(!(await ownedOn(h1)).has(address));
 });
 
-e2e('bandwidth limits what a pod receives and sends', ['tc'], async (lab, t) => {
+e2e("the bandwidth plugin limits a pod's ingress and egress rates", ['tc'], async (lab, t) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   lab.ip(h1.netns, ['link add probe type veth']);
   const limit = ['tc', 'qdisc', 'add', 'dev', 'probe', 'root', 'tbf'];
@@ -84,9 +90,9 @@ e2e('bandwidth limits what a pod receives and sends', ['tc'], async (lab, t) => 
     return;
   }
   const bandwidth = { type: 'bandwidth', capabilities: { bandwidth: true } };
-  const chain = await listOn(t, h1, [{ type: 'weave-net' }, bandwidth]);
+  const chain = await startChain(t, h1, [{ type: 'weave-net' }, bandwidth]);
   if (chain === null) return;
-  const wish = {
+  const limits = {
     ingressRate: RATE,
     ingressBurst: BURST,
     egressRate: RATE,
@@ -96,50 +102,54 @@ e2e('bandwidth limits what a pod receives and sends', ['tc'], async (lab, t) => 
     { id: string; netns: string },
     { id: string; netns: string },
   ];
-  const slowAddress = addressOf(await chain.add(slow, { bandwidth: wish }));
+  const slowAddress = addressOf(await chain.add(slow, { bandwidth: limits }));
   const freeAddress = addressOf(await chain.add(free));
-  await chain.check(slow, { bandwidth: wish });
-  // What the bucket lets through at once is not waited for.
+  await chain.check(slow, { bandwidth: limits });
+  // The token bucket's initial burst is not rate-limited, so subtract it.
   const leastMs = ((STREAM_BYTES * 8 - 2 * BURST) / RATE) * 1000;
   const inMs = await stream(h1, slow.netns, free.netns, slowAddress, POD_PORT);
   const outMs = await stream(h1, free.netns, slow.netns, freeAddress, POD_PORT);
   assert.ok(inMs > leastMs, `received in ${inMs} ms, expected ${leastMs}`);
   assert.ok(outMs > leastMs, `sent in ${outMs} ms, expected ${leastMs}`);
-  await chain.del(slow, { bandwidth: wish });
+  await chain.del(slow, { bandwidth: limits });
   await chain.del(free);
   const links = (await lab.exec(h1.netns, ['ip', '-o', 'link', 'show', 'type', 'ifb'])).stdout;
   assert.equal(links, '');
 });
 
-e2e('addresses of host-local, with a port of the host', ['iptables'], async (lab, t) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  const range = {
-    subnet: '10.77.0.0/24',
-    rangeStart: '10.77.0.20',
-    rangeEnd: '10.77.0.29',
-    gateway: '10.77.0.1',
-  };
-  const ipam = {
-    type: 'host-local',
-    dataDir: `${h1.folder}/host-local`,
-    ranges: [[range]],
-    routes: [{ dst: '0.0.0.0/0' }],
-  };
-  const chain = await listOn(t, h1, [{ type: 'weave-net', ipam }, PORTMAP]);
-  if (chain === null) return;
-  lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
-  await h1.weaveOk('expose', '10.77.0.1/24');
-  const [one, two] = ['p1', 'p2'].map((id) => ({ id, netns: lab.addNetns(id) })) as [
-    { id: string; netns: string },
-    { id: string; netns: string },
-  ];
-  const first = addressOf(await chain.add(one, PORTS));
-  const second = addressOf(await chain.add(two));
-  assert.deepEqual([first, second], ['10.77.0.20', '10.77.0.21']);
-  await stream(h1, one.netns, two.netns, first, POD_PORT);
-  await stream(h1, one.netns, h2.netns, h1.address, HOST_PORT);
-  assert.deepEqual([...(await ownedOn(h1)).keys()], ['10.77.0.1'], 'the bridge, no pod');
-  await chain.del(one, PORTS);
-  // It gives an address again only when its range has come round.
-  assert.equal(addressOf(await chain.add(one)), '10.77.0.22');
-});
+e2e(
+  'pods get addresses from host-local and are reachable through a host port',
+  ['iptables'],
+  async (lab, t) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    const range = {
+      subnet: '10.77.0.0/24',
+      rangeStart: '10.77.0.20',
+      rangeEnd: '10.77.0.29',
+      gateway: '10.77.0.1',
+    };
+    const ipam = {
+      type: 'host-local',
+      dataDir: `${h1.folder}/host-local`,
+      ranges: [[range]],
+      routes: [{ dst: '0.0.0.0/0' }],
+    };
+    const chain = await startChain(t, h1, [{ type: 'weave-net', ipam }, PORTMAP]);
+    if (chain === null) return;
+    lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
+    await h1.weaveOk('expose', '10.77.0.1/24');
+    const [one, two] = ['p1', 'p2'].map((id) => ({ id, netns: lab.addNetns(id) })) as [
+      { id: string; netns: string },
+      { id: string; netns: string },
+    ];
+    const first = addressOf(await chain.add(one, PORTS));
+    const second = addressOf(await chain.add(two));
+    assert.deepEqual([first, second], ['10.77.0.20', '10.77.0.21']);
+    await stream(h1, one.netns, two.netns, first, POD_PORT);
+    await stream(h1, one.netns, h2.netns, h1.address, HOST_PORT);
+    assert.deepEqual([...(await ownedOn(h1)).keys()], ['10.77.0.1'], 'the bridge, no pod');
+    await chain.del(one, PORTS);
+    // host-local does not reuse an address until it wraps around its range.
+    assert.equal(addressOf(await chain.add(one)), '10.77.0.22');
+  },
+);

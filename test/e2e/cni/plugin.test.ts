@@ -1,7 +1,8 @@
 /**
- * The CNI plugin as a runtime calls it, with the router up, down and killed.
+ * Calls the CNI plugin as a container runtime would, with the router running, stopped and killed.
  *
  *   pods ── [h1] ──── [h2] ── pods
+ *
  *
  * @tools cni-plugins
  */
@@ -27,13 +28,14 @@ import { searchSize } from '../../support/thoroughness.js';
 import { waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/16', '--ipalloc-default-subnet', '10.36.0.0/16'];
-/** As processes of Node, each of which takes a tenth of a second of a processor. */
-const TOGETHER = searchSize(25, 100);
+/** Number of concurrent plugin calls. Each is a Node process that uses about 0.1 s of CPU time. */
+const CONCURRENT_PODS = searchSize(25, 100);
 const DEADLINE_MS = 60_000;
-/** What the range brings for IPv6. */
+/** The IPv6 prefix derived from the IPAM range. */
 const IPV6 = 'fd3b:e881:6955::';
 
-const heldOn = async (host: Host): Promise<string[]> => [...(await ownedOn(host)).keys()].sort();
+const allocatedAddresses = async (host: Host): Promise<string[]> =>
+  [...(await ownedOn(host)).keys()].sort();
 
 async function inPod(host: Host, pod: Pod, ...argv: string[]): Promise<string> {
   const result = await host.lab.exec(pod.netns, argv);
@@ -46,47 +48,54 @@ const reaches = async (host: Host, pod: Pod, address: string): Promise<boolean> 
 const portsOf = async (host: Host): Promise<string> =>
   (await host.lab.exec(host.netns, ['ip', '-d', 'link', 'show', 'type', 'veth'])).stdout;
 
-e2eOnEitherPath('ADD, CHECK and DEL of pods on two hosts', [], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  await startMesh([h1, h2], { args: ARGS });
-  const [one, two] = [new CniRuntime(h1), new CniRuntime(h2)];
-  const [p1, p2] = [one.pod('p1'), two.pod('p2')];
-  await one.ok('STATUS', null);
-  const added = await one.ok('ADD', p1);
-  const gateway = added.ips?.[0]?.gateway as string;
-  assert.equal(added.cniVersion, '1.1.0');
-  assert.equal(added.ips?.[0]?.interface, 1);
-  assert.equal(added.interfaces?.[1]?.name, 'eth0');
-  const gateway6 = added.ips?.[1]?.gateway;
-  assert.deepEqual(added.routes, [
-    { dst: '0.0.0.0/0', gw: gateway },
-    { dst: '::/0', gw: gateway6 },
-  ]);
-  assert.match(await inPod(h1, p1, 'ip', 'route'), new RegExp(`^default via ${gateway} dev eth0`));
-  // The bridge was exposed as gateway, and answers.
-  await waitFor('answer of the gateway', DEADLINE_MS, () => reaches(h1, p1, gateway));
-  assert.deepEqual(await one.ok('ADD', p1), added, 'the same again');
-  const other = addressOf(await two.ok('ADD', p2));
-  await waitFor('answer of the other host', DEADLINE_MS, () => reaches(h1, p1, other));
-  assert.match(await portsOf(h1), /hairpin on/);
+e2eOnEitherPath(
+  'the CNI plugin handles ADD, CHECK and DEL for pods on two hosts',
+  [],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    await startMesh([h1, h2], { args: ARGS });
+    const [one, two] = [new CniRuntime(h1), new CniRuntime(h2)];
+    const [p1, p2] = [one.pod('p1'), two.pod('p2')];
+    await one.ok('STATUS', null);
+    const added = await one.ok('ADD', p1);
+    const gateway = added.ips?.[0]?.gateway as string;
+    assert.equal(added.cniVersion, '1.1.0');
+    assert.equal(added.ips?.[0]?.interface, 1);
+    assert.equal(added.interfaces?.[1]?.name, 'eth0');
+    const gateway6 = added.ips?.[1]?.gateway;
+    assert.deepEqual(added.routes, [
+      { dst: '0.0.0.0/0', gw: gateway },
+      { dst: '::/0', gw: gateway6 },
+    ]);
+    assert.match(
+      await inPod(h1, p1, 'ip', 'route'),
+      new RegExp(`^default via ${gateway} dev eth0`),
+    );
+    // The bridge has been exposed as the gateway, so it responds to pings.
+    await waitFor('answer of the gateway', DEADLINE_MS, () => reaches(h1, p1, gateway));
+    assert.deepEqual(await one.ok('ADD', p1), added, 'the same again');
+    const other = addressOf(await two.ok('ADD', p2));
+    await waitFor('answer of the other host', DEADLINE_MS, () => reaches(h1, p1, other));
+    assert.match(await portsOf(h1), /hairpin on/);
 
-  await one.ok('CHECK', p1, { prevResult: added });
-  const wrong = { ...added, ips: [{ address: '10.36.9.9/16', interface: 1 }] };
-  assert.equal((await one.call('CHECK', p1, { prevResult: wrong })).result?.code, 101);
-  // What is in use is given to nobody else.
-  const again = one.pod('p3');
-  assert.notEqual(addressOf(await one.ok('ADD', again)), addressOf(added));
-  await one.ok('DEL', again);
-  await one.ok('DEL', p1);
-  await one.ok('DEL', p1);
-  assert.doesNotMatch(await inPod(h1, p1, 'ip', 'link'), /eth0/);
-  assert.equal((await one.call('CHECK', p1, { prevResult: added })).result?.code, 101);
-  assert.deepEqual(await heldOn(h1), [gateway]);
-  assert.doesNotMatch(await portsOf(h1), /alias cni:/);
-});
+    await one.ok('CHECK', p1, { prevResult: added });
+    const wrong = { ...added, ips: [{ address: '10.36.9.9/16', interface: 1 }] };
+    assert.equal((await one.call('CHECK', p1, { prevResult: wrong })).result?.code, 101);
+    // An address that is in use is not allocated to another pod.
+    const again = one.pod('p3');
+    assert.notEqual(addressOf(await one.ok('ADD', again)), addressOf(added));
+    await one.ok('DEL', again);
+    await one.ok('DEL', p1);
+    await one.ok('DEL', p1);
+    assert.doesNotMatch(await inPod(h1, p1, 'ip', 'link'), /eth0/);
+    assert.equal((await one.call('CHECK', p1, { prevResult: added })).result?.code, 101);
+    assert.deepEqual(await allocatedAddresses(h1), [gateway]);
+    assert.doesNotMatch(await portsOf(h1), /alias cni:/);
+  },
+);
 
 e2e(
-  'a pod gets the address and the MAC that it asks for, and a second interface',
+  'a pod gets its requested IP and MAC addresses, and can add a second interface',
   [],
   async (lab) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -94,16 +103,16 @@ e2e(
     await h1.weaveOk('expose');
     const runtime = new CniRuntime(h1);
     const [p1, p2] = [runtime.pod('p1'), runtime.pod('p2')];
-    const wishes = { ips: ['10.36.5.5'], mac: '02:00:00:36:05:05' };
+    const requested = { ips: ['10.36.5.5'], mac: '02:00:00:36:05:05' };
     const capabilities = { ips: true, mac: true };
-    const added = await runtime.ok('ADD', p1, { capabilities, runtimeConfig: wishes });
+    const added = await runtime.ok('ADD', p1, { capabilities, runtimeConfig: requested });
     assert.equal(added.ips?.[0]?.address, '10.36.5.5/16');
-    assert.equal(added.interfaces?.[1]?.mac, wishes.mac);
+    assert.equal(added.interfaces?.[1]?.mac, requested.mac);
     assert.match(await inPod(h1, p1, 'ip', 'addr'), /02:00:00:36:05:05[\s\S]*10\.36\.5\.5\/16/);
     const taken = await runtime.call('ADD', p2, { runtimeConfig: { ips: ['10.36.5.5'] } });
     assert.match(taken.result?.msg ?? '', /10\.36\.5\.5.*already owned/);
 
-    // The router reviews its workloads then.
+    // `weave expose` makes the router reconcile its workloads.
     await h1.weaveOk('expose');
     const second = { CNI_IFNAME: 'net1', CNI_ARGS: 'IgnoreUnknown=1;IP=10.36.5.6' };
     const { result } = await runtime.call('ADD', p1, { name: 'second' }, second);
@@ -113,91 +122,103 @@ e2e(
   },
 );
 
-e2e('configuration: subnet, gateway, routes, hairpin, versions, refusals', [], async (lab) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  await h1.startRouter({ args: ARGS });
-  await h1.weaveOk('expose');
-  const runtime = new CniRuntime(h1);
-  const p1 = runtime.pod('p1');
-  const ipam = { subnet: '10.36.7.0/24', gateway: '10.36.8.1', routes: [{ dst: '10.99.0.0/16' }] };
-  const old = await runtime.ok('ADD', p1, { cniVersion: '0.2.0', ipam, hairpinMode: false });
-  assert.deepEqual(old, {
-    cniVersion: '0.2.0',
-    ip4: { ip: '10.36.7.1/24', gateway: '10.36.8.1', routes: [{ dst: '10.99.0.0/16' }] },
-    ip6: { ip: `${IPV6}a24:701/120` },
-    dns: {},
-  });
-  // The gateway lies outside: it has a route of its own.
-  const routes = await inPod(h1, p1, 'ip', 'route');
-  assert.match(routes, /^10\.36\.8\.1 dev eth0 scope link/m);
-  assert.match(routes, /^10\.99\.0\.0\/16 via 10\.36\.8\.1/m);
-  assert.doesNotMatch(routes, /default/);
-  assert.doesNotMatch(await portsOf(h1), /hairpin on[^\n]*\n[^\n]*alias cni:/);
-  const p2 = runtime.pod('p2');
-  const none = await runtime.ok('ADD', p2, { cniVersion: '0.4.0', ipam: { routes: [] } });
-  assert.doesNotMatch(await inPod(h1, p2, 'ip', 'route'), /default/);
-  assert.equal(none.routes, undefined);
-  const held = await heldOn(h1);
+e2e(
+  'ADD honours subnet, gateway, route, hairpin and version settings, and rejects invalid ones',
+  [],
+  async (lab) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    await h1.startRouter({ args: ARGS });
+    await h1.weaveOk('expose');
+    const runtime = new CniRuntime(h1);
+    const p1 = runtime.pod('p1');
+    const ipam = {
+      subnet: '10.36.7.0/24',
+      gateway: '10.36.8.1',
+      routes: [{ dst: '10.99.0.0/16' }],
+    };
+    const old = await runtime.ok('ADD', p1, { cniVersion: '0.2.0', ipam, hairpinMode: false });
+    assert.deepEqual(old, {
+      cniVersion: '0.2.0',
+      ip4: { ip: '10.36.7.1/24', gateway: '10.36.8.1', routes: [{ dst: '10.99.0.0/16' }] },
+      ip6: { ip: `${IPV6}a24:701/120` },
+      dns: {},
+    });
+    // The gateway is outside the subnet, so it needs a link-scope route.
+    const routes = await inPod(h1, p1, 'ip', 'route');
+    assert.match(routes, /^10\.36\.8\.1 dev eth0 scope link/m);
+    assert.match(routes, /^10\.99\.0\.0\/16 via 10\.36\.8\.1/m);
+    assert.doesNotMatch(routes, /default/);
+    assert.doesNotMatch(await portsOf(h1), /hairpin on[^\n]*\n[^\n]*alias cni:/);
+    const p2 = runtime.pod('p2');
+    const none = await runtime.ok('ADD', p2, { cniVersion: '0.4.0', ipam: { routes: [] } });
+    assert.doesNotMatch(await inPod(h1, p2, 'ip', 'route'), /default/);
+    assert.equal(none.routes, undefined);
+    const held = await allocatedAddresses(h1);
 
-  const p3 = runtime.pod('p3');
-  const refusals: readonly (readonly [number, object, Record<string, string>])[] = [
-    [1, { cniVersion: '9.0.0' }, {}],
-    [2, { vlan: 7 }, {}],
-    [7, { bridge: 'other' }, {}],
-    [7, { ipam: { subnet: 'x' } }, {}],
-    [7, { ipam: { type: 'no-such-plugin' } }, {}],
-    [4, {}, { CNI_NETNS: '/run/netns/no-such-one' }],
-    [4, {}, { CNI_NETNS: `/run/netns/${h1.netns}` }],
-    [4, {}, { CNI_IFNAME: 'name/of/a/path' }],
-    [4, {}, { CNI_CONTAINERID: '' }],
-    [4, {}, { CNI_COMMAND: 'NONSENSE' }],
-    [100, { ipam: { subnet: '192.168.77.0/24' } }, {}],
-  ];
-  for (const [code, config, env] of refusals) {
-    const { exitCode, result } = await runtime.call('ADD', p3, { ...config }, env);
-    assert.deepEqual([exitCode, result?.code], [1, code], JSON.stringify([config, env, result]));
-  }
-  // An interface of somebody else is neither taken nor removed.
-  lab.ip(p3.netns, ['link add eth0 type veth peer name other']);
-  assert.equal((await runtime.call('ADD', p3)).result?.code, 100);
-  await runtime.ok('DEL', p3);
-  assert.match(await inPod(h1, p3, 'ip', 'link'), /eth0/);
-  assert.deepEqual(await heldOn(h1), held, 'nothing leaked');
-});
+    const p3 = runtime.pod('p3');
+    const refusals: readonly (readonly [number, object, Record<string, string>])[] = [
+      [1, { cniVersion: '9.0.0' }, {}],
+      [2, { vlan: 7 }, {}],
+      [7, { bridge: 'other' }, {}],
+      [7, { ipam: { subnet: 'x' } }, {}],
+      [7, { ipam: { type: 'no-such-plugin' } }, {}],
+      [4, {}, { CNI_NETNS: '/run/netns/no-such-one' }],
+      [4, {}, { CNI_NETNS: `/run/netns/${h1.netns}` }],
+      [4, {}, { CNI_IFNAME: 'name/of/a/path' }],
+      [4, {}, { CNI_CONTAINERID: '' }],
+      [4, {}, { CNI_COMMAND: 'NONSENSE' }],
+      [100, { ipam: { subnet: '192.168.77.0/24' } }, {}],
+    ];
+    for (const [code, config, env] of refusals) {
+      const { exitCode, result } = await runtime.call('ADD', p3, { ...config }, env);
+      assert.deepEqual([exitCode, result?.code], [1, code], JSON.stringify([config, env, result]));
+    }
+    // The plugin neither takes over nor deletes an interface that it did not create.
+    lab.ip(p3.netns, ['link add eth0 type veth peer name other']);
+    assert.equal((await runtime.call('ADD', p3)).result?.code, 100);
+    await runtime.ok('DEL', p3);
+    assert.match(await inPod(h1, p3, 'ip', 'link'), /eth0/);
+    assert.deepEqual(await allocatedAddresses(h1), held, 'nothing leaked');
+  },
+);
 
-e2e('DEL without a router is done by the next one; ADD says try again', [], async (lab) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  await h1.startRouter({ args: ARGS });
-  const runtime = new CniRuntime(h1);
-  const [p1, p2, p3] = [runtime.pod('p1'), runtime.pod('p2'), runtime.pod('p3')];
-  const kept = await runtime.ok('ADD', p1);
-  await runtime.ok('ADD', p2);
-  const added = await runtime.ok('ADD', p3);
-  await h1.stopRouter('SIGKILL');
-  await runtime.ok('DEL', p2);
-  await runtime.ok('DEL', p2);
-  await runtime.ok('DEL', p3);
-  lab.removeNetns(p3.netns);
-  assert.equal((await runtime.call('ADD', p2)).result?.code, 11);
-  assert.equal((await runtime.call('STATUS', null)).result?.code, 50);
-  const folder = join(h1.folder, 'cni');
-  assert.equal(listSpooled(folder).length, 2);
-  await h1.startRouter({ args: ARGS });
-  assert.equal(listSpooled(folder).length, 0);
-  assert.doesNotMatch(await inPod(h1, p2, 'ip', 'link'), /eth0/);
-  const gateway = kept.ips?.[0]?.gateway as string;
-  assert.deepEqual(await heldOn(h1), [addressOf(kept), gateway].sort());
-  await runtime.ok('CHECK', p1, { prevResult: kept });
-  assert.notEqual(added.ips, undefined);
-  // Once all is uninstalled, the runtime still ends a few pods.
-  await h1.stopRouter('SIGKILL');
-  rmSync(folder, { recursive: true });
-  await runtime.ok('DEL', p1);
-  assert.equal(existsSync(folder), false);
-});
+e2e(
+  'while the router is down, DEL is queued for the next start and ADD asks the runtime to retry',
+  [],
+  async (lab) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    await h1.startRouter({ args: ARGS });
+    const runtime = new CniRuntime(h1);
+    const [p1, p2, p3] = [runtime.pod('p1'), runtime.pod('p2'), runtime.pod('p3')];
+    const kept = await runtime.ok('ADD', p1);
+    await runtime.ok('ADD', p2);
+    const added = await runtime.ok('ADD', p3);
+    await h1.stopRouter('SIGKILL');
+    await runtime.ok('DEL', p2);
+    await runtime.ok('DEL', p2);
+    await runtime.ok('DEL', p3);
+    lab.removeNetns(p3.netns);
+    assert.equal((await runtime.call('ADD', p2)).result?.code, 11);
+    assert.equal((await runtime.call('STATUS', null)).result?.code, 50);
+    const folder = join(h1.folder, 'cni');
+    assert.equal(listSpooled(folder).length, 2);
+    await h1.startRouter({ args: ARGS });
+    assert.equal(listSpooled(folder).length, 0);
+    assert.doesNotMatch(await inPod(h1, p2, 'ip', 'link'), /eth0/);
+    const gateway = kept.ips?.[0]?.gateway as string;
+    assert.deepEqual(await allocatedAddresses(h1), [addressOf(kept), gateway].sort());
+    await runtime.ok('CHECK', p1, { prevResult: kept });
+    assert.notEqual(added.ips, undefined);
+    // The runtime may still delete pods after Weave Net has been uninstalled.
+    await h1.stopRouter('SIGKILL');
+    rmSync(folder, { recursive: true });
+    await runtime.ok('DEL', p1);
+    assert.equal(existsSync(folder), false);
+  },
+);
 
-/** What is stored is from before the host has booted. */
-function pretendBoot(path: string): void {
+/** Simulates a reboot by changing the boot ID in a state file. */
+function simulateReboot(path: string): void {
   const { schema, state } = JSON.parse(readFileSync(path, 'utf8'));
   const present = readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim();
   assert.match(state.boot, new RegExp(`^${present} `));
@@ -206,7 +227,7 @@ function pretendBoot(path: string): void {
   writeFileSync(path, `{"schema":${schema},"sha256":"${sha256}","state":${text}}`);
 }
 
-e2e('addresses of pods that ended with a boot are free again', [], async (lab) => {
+e2e('addresses of pods that did not survive a reboot are released', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   await h1.startRouter({ args: ARGS });
   const runtime = new CniRuntime(h1);
@@ -216,38 +237,42 @@ e2e('addresses of pods that ended with a boot are free again', [], async (lab) =
   await h1.stopRouter('SIGKILL');
   lab.removeNetns(p1.netns);
   await h1.startRouter({ args: ARGS });
-  assert.equal((await heldOn(h1)).length, 3, 'the runtime may still start it again');
+  assert.equal((await allocatedAddresses(h1)).length, 3, 'the runtime may still start it again');
   await h1.stopRouter('SIGKILL');
-  pretendBoot(join(h1.folder, 'dbworkloads.json'));
+  simulateReboot(join(h1.folder, 'dbworkloads.json'));
   await h1.startRouter({ args: ARGS });
-  assert.deepEqual(await heldOn(h1), [gateway, kept].sort());
-});
-
-e2e('many at once, and what a crashed runtime leaves is collected', [], async (lab) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  await h1.startRouter({ args: ARGS });
-  const runtime = new CniRuntime(h1);
-  const pods = Array.from({ length: TOGETHER }, (_, index) => runtime.pod(`p${index}`));
-  const results = await Promise.all(pods.map((pod) => runtime.ok('ADD', pod)));
-  const addresses = results.map(addressOf);
-  assert.equal(new Set(addresses).size, TOGETHER);
-  const first = pods[0] as Pod;
-  const last = addresses.at(-1) as string;
-  await waitFor('answer between pods', DEADLINE_MS, () => reaches(h1, first, last));
-  // The runtime remembers the first ten only.
-  const valid = pods.slice(0, 10).map(({ id }) => ({ containerID: id, ifname: 'eth0' }));
-  await runtime.ok('GC', null, { 'cni.dev/valid-attachments': valid });
-  const gateway = results[0]?.ips?.[0]?.gateway as string;
-  assert.deepEqual(await heldOn(h1), [...addresses.slice(0, 10), gateway].sort());
-  assert.equal((await portsOf(h1)).match(/alias cni:/g)?.length, 10);
-  // Those that were collected may be deleted as well; not all, which would take long.
-  await Promise.all(pods.slice(0, 20).map((pod) => runtime.ok('DEL', pod)));
-  assert.deepEqual(await heldOn(h1), [gateway]);
-  assert.doesNotMatch(await portsOf(h1), /alias cni:/);
+  assert.deepEqual(await allocatedAddresses(h1), [gateway, kept].sort());
 });
 
 e2e(
-  'weave-ipam alone, and host-local with both families in the place of the allocator',
+  'concurrent ADDs get distinct addresses, and GC removes attachments that the runtime has lost',
+  [],
+  async (lab) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    await h1.startRouter({ args: ARGS });
+    const runtime = new CniRuntime(h1);
+    const pods = Array.from({ length: CONCURRENT_PODS }, (_, index) => runtime.pod(`p${index}`));
+    const results = await Promise.all(pods.map((pod) => runtime.ok('ADD', pod)));
+    const addresses = results.map(addressOf);
+    assert.equal(new Set(addresses).size, CONCURRENT_PODS);
+    const first = pods[0] as Pod;
+    const last = addresses.at(-1) as string;
+    await waitFor('answer between pods', DEADLINE_MS, () => reaches(h1, first, last));
+    // The runtime reports only the first ten attachments as valid.
+    const valid = pods.slice(0, 10).map(({ id }) => ({ containerID: id, ifname: 'eth0' }));
+    await runtime.ok('GC', null, { 'cni.dev/valid-attachments': valid });
+    const gateway = results[0]?.ips?.[0]?.gateway as string;
+    assert.deepEqual(await allocatedAddresses(h1), [...addresses.slice(0, 10), gateway].sort());
+    assert.equal((await portsOf(h1)).match(/alias cni:/g)?.length, 10);
+    // DEL also succeeds for garbage-collected pods. Deleting only ten of them keeps the test fast.
+    await Promise.all(pods.slice(0, 20).map((pod) => runtime.ok('DEL', pod)));
+    assert.deepEqual(await allocatedAddresses(h1), [gateway]);
+    assert.doesNotMatch(await portsOf(h1), /alias cni:/);
+  },
+);
+
+e2e(
+  'weave-ipam works standalone, and weave-net works with dual-stack host-local IPAM',
   [],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -263,11 +288,11 @@ e2e(
     const p0 = runtime.pod('p0');
     const granted = await addresses.ok('ADD', p0, { ipam: { subnet: '10.36.9.0/24' } });
     assert.deepEqual(granted.ips, [{ address: '10.36.9.1/24' }, { address: `${IPV6}a24:901/120` }]);
-    assert.deepEqual(await heldOn(h1), ['10.36.9.1']);
+    assert.deepEqual(await allocatedAddresses(h1), ['10.36.9.1']);
     await addresses.ok('CHECK', p0);
     await addresses.ok('DEL', p0);
     await addresses.ok('DEL', p0);
-    assert.deepEqual(await heldOn(h1), []);
+    assert.deepEqual(await allocatedAddresses(h1), []);
 
     const dataDir = join(h1.folder, 'host-local');
     mkdirSync(dataDir);
@@ -287,7 +312,7 @@ e2e(
     const files = (): string[] =>
       readdirSync(join(dataDir, 'weave')).filter((n) => /^10\./.test(n));
     assert.equal(files().length, 1);
-    // What fails after the other plugin has given an address gives it back.
+    // If ADD fails after host-local has allocated an address, the address is released.
     const taken = runtime.pod('taken');
     lab.ip(taken.netns, ['link add eth0 type veth peer name other']);
     assert.equal((await runtime.call('ADD', taken, config)).exitCode, 1);

@@ -1,7 +1,9 @@
 /**
- * Many containers of podman at once, and what is left when podman and its monitors are killed.
+ * Starts many Podman containers concurrently, and checks cleanup after Podman and its container
+ * monitors are killed.
  *
  *   containers ── [h1]
+ *
  *
  * @tools cni-plugins iptables podman
  */
@@ -18,8 +20,8 @@ import { waitFor } from '../../support/wait.js';
 
 const RANGE = '10.37.0.0/16';
 const ARGS = ['--ipalloc-range', RANGE, '--ipalloc-default-subnet', RANGE];
-/** A hundred take 50 s on a quiet machine, and minutes on a busy one. */
-const TOGETHER = Number(process.env['PODMAN_CONTAINERS'] ?? 20);
+/** Number of containers. Starting 100 takes 50 s on an idle machine, and minutes on a busy one. */
+const CONTAINER_COUNT = Number(process.env['PODMAN_CONTAINERS'] ?? 20);
 const MONITORS_KILLED = 3;
 const STARTS_KILLED = 4;
 const DEADLINE_MS = 60_000;
@@ -27,8 +29,8 @@ const DEADLINE_MS = 60_000;
 const names = (prefix: string, count: number): string[] =>
   Array.from({ length: count }, (_, index) => `${prefix}${index}`);
 
-/** Addresses of containers that the allocator holds, by the id of the container. */
-async function heldOn(host: Host): Promise<Map<string, string>> {
+/** Returns the allocated container addresses, keyed by container ID. */
+async function allocatedAddresses(host: Host): Promise<Map<string, string>> {
   const held = new Map<string, string>();
   for (const [address, by] of await ownedOn(host)) {
     const id = /cni:weave:(\w+):eth0/.exec(by)?.[1];
@@ -37,7 +39,7 @@ async function heldOn(host: Host): Promise<Map<string, string>> {
   return held;
 }
 
-/** Namespaces that the ports of containers lead to. */
+/** Returns the network namespace of each container's veth peer. */
 async function portsOn({ lab, netns }: Host): Promise<string[]> {
   const { stdout } = await lab.exec(netns, ['ip', '-o', '-d', 'link', 'show', 'type', 'veth']);
   return stdout.split('\n').flatMap((line) => {
@@ -45,56 +47,61 @@ async function portsOn({ lab, netns }: Host): Promise<string[]> {
   });
 }
 
-e2e('containers at once; GC after kill -9', ['podman', 'runc', 'nsenter'], async (lab, t) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  if (!requirePodman(t, h1)) return;
-  const podman = new PodmanHost(h1);
-  let namespaces: string[] = [];
-  try {
-    await h1.startRouter({ args: ARGS });
-    const all = names('c', TOGETHER);
-    const addresses = await Promise.all(all.map((name) => podman.start(name)));
-    assert.equal(new Set(addresses).size, TOGETHER, 'no address twice');
-    assert.deepEqual([...(await heldOn(h1)).values()].sort(), [...addresses].sort());
-    assert.equal((await portsOn(h1)).length, TOGETHER);
+e2e(
+  'concurrent Podman containers get distinct addresses, and GC cleans up after SIGKILL',
+  ['podman', 'runc', 'nsenter'],
+  async (lab, t) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    if (!requirePodman(t, h1)) return;
+    const podman = new PodmanHost(h1);
+    let namespaces: string[] = [];
+    try {
+      await h1.startRouter({ args: ARGS });
+      const all = names('c', CONTAINER_COUNT);
+      const addresses = await Promise.all(all.map((name) => podman.start(name)));
+      assert.equal(new Set(addresses).size, CONTAINER_COUNT, 'no address twice');
+      assert.deepEqual([...(await allocatedAddresses(h1)).values()].sort(), [...addresses].sort());
+      assert.equal((await portsOn(h1)).length, CONTAINER_COUNT);
 
-    // Monitors with their containers, and podman itself in the middle of starting some.
-    const dead = all.slice(0, MONITORS_KILLED);
-    for (const name of dead) await podman.crash(name);
-    const starts = names('d', STARTS_KILLED).map((name) => podman.begin(name));
-    namespaces = await waitFor('interfaces of those that start', DEADLINE_MS, async () => {
-      const found = await portsOn(h1);
-      return found.length === TOGETHER + STARTS_KILLED ? found : null;
-    });
-    for (const start of starts) start.kill('SIGKILL');
-    await Promise.all(starts.map(({ ended }) => ended));
-    const living = all.slice(MONITORS_KILLED);
-    const ids = await podman.ids(...living);
-    const gc = {
-      'cni.dev/valid-attachments': ids.map((id) => ({ containerID: id, ifname: 'eth0' })),
-    };
-    // A plugin whose podman was killed may still be at work, and is not told.
-    await waitFor('an end of what was begun', DEADLINE_MS, async () => {
-      await new CniRuntime(h1).ok('GC', null, gc);
-      return (
-        (await heldOn(h1)).size === living.length && (await portsOn(h1)).length === living.length
+      // Kill some monitors and their containers, then kill Podman while it is starting others.
+      const dead = all.slice(0, MONITORS_KILLED);
+      for (const name of dead) await podman.crash(name);
+      const starts = names('d', STARTS_KILLED).map((name) => podman.begin(name));
+      namespaces = await waitFor('interfaces of those that start', DEADLINE_MS, async () => {
+        const found = await portsOn(h1);
+        return found.length === CONTAINER_COUNT + STARTS_KILLED ? found : null;
+      });
+      for (const start of starts) start.kill('SIGKILL');
+      await Promise.all(starts.map(({ ended }) => ended));
+      const living = all.slice(MONITORS_KILLED);
+      const ids = await podman.ids(...living);
+      const gc = {
+        'cni.dev/valid-attachments': ids.map((id) => ({ containerID: id, ifname: 'eth0' })),
+      };
+      // A plugin process can outlive the killed Podman process, so repeat GC until it has finished.
+      await waitFor('an end of what was begun', DEADLINE_MS, async () => {
+        await new CniRuntime(h1).ok('GC', null, gc);
+        return (
+          (await allocatedAddresses(h1)).size === living.length &&
+          (await portsOn(h1)).length === living.length
+        );
+      });
+      assert.deepEqual(
+        [...(await allocatedAddresses(h1)).entries()].sort(),
+        ids.map((id, index) => [id, addresses[MONITORS_KILLED + index]]).sort(),
       );
-    });
-    assert.deepEqual(
-      [...(await heldOn(h1)).entries()].sort(),
-      ids.map((id, index) => [id, addresses[MONITORS_KILLED + index]]).sort(),
-    );
-    const [first, second] = [living[0] as string, addresses[MONITORS_KILLED + 1] as string];
-    await waitFor('answer between two', DEADLINE_MS, () => podman.reaches(first, second));
+      const [first, second] = [living[0] as string, addresses[MONITORS_KILLED + 1] as string];
+      await waitFor('answer between two', DEADLINE_MS, () => podman.reaches(first, second));
 
-    // What was collected may be deleted once more.
-    await podman.close();
-    assert.deepEqual([...(await heldOn(h1)).keys()], []);
-    assert.deepEqual(await portsOn(h1), []);
-  } finally {
-    await podman.close();
-    // Podman does not know those that it had not noted down when it was killed.
-    const left = namespaces.filter((name) => existsSync(`/run/netns/${name}`));
-    for (const name of left) runSync(['ip', 'netns', 'del', name]);
-  }
-});
+      // DEL must succeed for containers that were already garbage-collected.
+      await podman.close();
+      assert.deepEqual([...(await allocatedAddresses(h1)).keys()], []);
+      assert.deepEqual(await portsOn(h1), []);
+    } finally {
+      await podman.close();
+      // Remove the namespaces that Podman had not yet recorded when it was killed.
+      const left = namespaces.filter((name) => existsSync(`/run/netns/${name}`));
+      for (const name of left) runSync(['ip', 'netns', 'del', name]);
+    }
+  },
+);

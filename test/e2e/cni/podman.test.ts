@@ -1,7 +1,8 @@
 /**
- * Podman as a real runtime of the CNI plugin, one on each host.
+ * Tests the CNI plugin with Podman as the container runtime on each host.
  *
  *   containers ── [h1] ──── [h2] ── containers
+ *
  *
  * @tools cni-plugins iptables podman
  */
@@ -15,7 +16,7 @@ import { waitFor } from '../../support/wait.js';
 
 const RANGE = '10.37.0.0/16';
 const ARGS = ['--ipalloc-range', RANGE, '--ipalloc-default-subnet', RANGE];
-const TOGETHER = 4;
+const CONCURRENT_CONTAINERS = 4;
 const DEADLINE_MS = 60_000;
 
 const portsOf = async (host: Host): Promise<number> => {
@@ -23,52 +24,56 @@ const portsOf = async (host: Host): Promise<number> => {
   return stdout.match(/alias cni:/g)?.length ?? 0;
 };
 
-/** Addresses of containers that the allocator of a host holds: all but that of the bridge. */
-async function heldOn(host: Host): Promise<string[]> {
+/** Returns the host's allocated container addresses, excluding the bridge's address. */
+async function allocatedAddresses(host: Host): Promise<string[]> {
   const owned = [...(await ownedOn(host)).entries()];
   return owned.flatMap(([address, by]) => (by.includes(' cni:') ? [address] : [])).sort();
 }
 
-e2e('containers of podman on two hosts', ['podman', 'runc', 'nsenter'], async (lab, t) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  if (!requirePodman(t, h1)) return;
-  const [one, two] = [new PodmanHost(h1), new PodmanHost(h2)];
-  try {
-    await startMesh([h1, h2], { args: ARGS });
-    const [a, b] = [await one.start('a'), await two.start('b')];
-    assert.deepEqual([await heldOn(h1), await heldOn(h2)], [[a], [b]]);
-    await waitFor('answer of the other host', DEADLINE_MS, () => one.reaches('a', b));
+e2e(
+  'Podman containers on two hosts reach each other and keep their addresses across a router restart',
+  ['podman', 'runc', 'nsenter'],
+  async (lab, t) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    if (!requirePodman(t, h1)) return;
+    const [one, two] = [new PodmanHost(h1), new PodmanHost(h2)];
+    try {
+      await startMesh([h1, h2], { args: ARGS });
+      const [a, b] = [await one.start('a'), await two.start('b')];
+      assert.deepEqual([await allocatedAddresses(h1), await allocatedAddresses(h2)], [[a], [b]]);
+      await waitFor('answer of the other host', DEADLINE_MS, () => one.reaches('a', b));
 
-    // Containers outlive their router, which knows them again.
-    await h1.stopRouter('SIGKILL');
-    await h1.startRouter({ args: ARGS, peers: [h2.address] });
-    await waitFullMesh([h1, h2], DEADLINE_MS);
-    assert.deepEqual(await heldOn(h1), [a]);
-    await waitFor('answer after the restart', DEADLINE_MS, () => two.reaches('b', a));
-    const names = Array.from({ length: TOGETHER }, (_, index) => `c${index}`);
-    const more = await Promise.all(names.map((name) => one.start(name)));
-    assert.equal(new Set([a, b, ...more]).size, TOGETHER + 2, 'no address twice');
-    assert.deepEqual(await heldOn(h1), [a, ...more].sort());
-    await waitFor('answer of a new one', DEADLINE_MS, () => two.reaches('b', more[0] as string));
+      // Containers keep running when the router is killed, and the new router recovers their state.
+      await h1.stopRouter('SIGKILL');
+      await h1.startRouter({ args: ARGS, peers: [h2.address] });
+      await waitFullMesh([h1, h2], DEADLINE_MS);
+      assert.deepEqual(await allocatedAddresses(h1), [a]);
+      await waitFor('answer after the restart', DEADLINE_MS, () => two.reaches('b', a));
+      const names = Array.from({ length: CONCURRENT_CONTAINERS }, (_, index) => `c${index}`);
+      const more = await Promise.all(names.map((name) => one.start(name)));
+      assert.equal(new Set([a, b, ...more]).size, CONCURRENT_CONTAINERS + 2, 'no address twice');
+      assert.deepEqual(await allocatedAddresses(h1), [a, ...more].sort());
+      await waitFor('answer of a new one', DEADLINE_MS, () => two.reaches('b', more[0] as string));
 
-    // Killed ones are removed like others; also without a router.
-    await one.ok('kill', '-s', 'KILL', 'c0');
-    await one.remove(...names);
-    assert.deepEqual(await heldOn(h1), [a]);
-    await h1.stopRouter();
-    await one.remove('a');
-    await h1.startRouter({ args: ARGS, peers: [h2.address] });
-    await two.remove('b');
-    assert.deepEqual([await heldOn(h1), await heldOn(h2)], [[], []]);
-    assert.deepEqual([await portsOf(h1), await portsOf(h2)], [0, 0]);
-  } finally {
-    await one.close();
-    await two.close();
-  }
-});
+      // Removal releases the address even if the container was killed or the router is down.
+      await one.ok('kill', '-s', 'KILL', 'c0');
+      await one.remove(...names);
+      assert.deepEqual(await allocatedAddresses(h1), [a]);
+      await h1.stopRouter();
+      await one.remove('a');
+      await h1.startRouter({ args: ARGS, peers: [h2.address] });
+      await two.remove('b');
+      assert.deepEqual([await allocatedAddresses(h1), await allocatedAddresses(h2)], [[], []]);
+      assert.deepEqual([await portsOf(h1), await portsOf(h2)], [0, 0]);
+    } finally {
+      await one.close();
+      await two.close();
+    }
+  },
+);
 
 e2e(
-  'podman with netavark: attached containers come back after a restart',
+  'a Podman container that uses netavark is reattached after it restarts',
   ['podman', 'runc', 'nsenter', '/usr/lib/podman/netavark'],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];

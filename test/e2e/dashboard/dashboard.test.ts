@@ -1,6 +1,6 @@
 /**
- * The status page in a real browser, with running routers and with made-up networks of any size.
- * `WEAVE_SCREENSHOTS=FOLDER` keeps pictures of it, as in docs/status-page/.
+ * Tests the dashboard in a real browser, against running routers and synthetic networks of various
+ * sizes. Set `WEAVE_SCREENSHOTS=DIR` to save the screenshots used in docs/status-page/.
  *
  * @tools chromium
  */
@@ -23,13 +23,13 @@ import { FakeRouter } from '../../support/fakes/router.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 
-const pictures = process.env['WEAVE_SCREENSHOTS'] ?? '';
+const screenshotDir = process.env['WEAVE_SCREENSHOTS'] ?? '';
 const WIDE: View = { width: 1280, height: 800, scheme: 'light' };
 const TRAFFIC = "document.querySelector('#hosts [data-label=traffic]:not(.none)')";
 const PHONE: View = { width: 390, height: 844, scheme: 'dark' };
 
-/** Those of docs/status-page/, with some traffic. */
-async function takePictures(
+/** Takes the screenshots for docs/status-page/, with simulated traffic. */
+async function takeScreenshots(
   browser: Browser,
   control: FakeRouter,
   count: number,
@@ -44,64 +44,73 @@ async function takePictures(
     await browser.view(view);
     control.reporter.base = madeUpNetwork(count, faults, 3);
     await browser.waitFor('traffic', TRAFFIC);
-    mkdirSync(pictures, { recursive: true });
-    await browser.screenshot(join(resolve(pictures), `${name}.webp`));
+    mkdirSync(screenshotDir, { recursive: true });
+    await browser.screenshot(join(resolve(screenshotDir), `${name}.webp`));
   }
 }
 
 const summary = "document.getElementById('summary').textContent";
 const textOf = (id: string): string => `document.getElementById('${id}').textContent`;
 
-e2e('three running hosts, one of which dies', [], async (lab, t) => {
-  const program = requireBrowser(t);
-  if (program === null) return;
-  const { hosts } = switchedHosts(lab, 3);
-  const args = ['--sample-flows', '--ipalloc-range', '10.32.0.0/16'];
-  await startMesh(hosts, { password: PASSWORD, args });
-  const [w1, w2] = await attachOneEach(hosts);
-  const [h1, h2, h3] = hosts as [Host, Host, Host];
-  const address = (await h1.weaveOk('expose')).trim();
-  const browser = await Browser.open(t, program, h1.netns, 'http://127.0.0.1:6782/');
-  await browser.view(WIDE);
-  await browser.waitFor('summary', `${summary} === 'All 3 hosts are connected'`);
-  await browser.waitFor('own address', `${textOf('own')}.includes('${address}')`);
-  await browser.waitFor('round trips', `/ ms/.test(${textOf('map')})`);
-  const ping = ['ping', '-n', '-i', '0.05', '-s', '1300', w2?.address ?? ''];
-  lab.start(w1?.netns ?? '', ping, { label: 'ping' });
-  await browser.waitFor('throughput', TRAFFIC);
-  await browser.waitFor('flows', `/${w2?.address}icmp[\\d.]+ [kM]bit/.test(${textOf('flows')})`);
-  await h3.stopRouter('SIGKILL');
-  // The topology forgets it, the page doesn't, and neither do the others that judge.
-  await browser.waitFor('verdict', `/^1 of 3 hosts can't be reached/.test(${summary})`);
-  await browser.waitFor(
-    'reason',
-    `/^host3: .*no router is running there/.test(${textOf('problems')})`,
-  );
-  await browser.waitFor('event', `/host3: .*no router/.test(${textOf('events')})`);
-  assert.match(await h1.weaveOk('events'), /host3 has joined\n.*\n?.* host3: .*no router/);
-  assert.match(
-    await h1.weaveOk('top', '--interval', '0.2'),
-    /can't be reached\n.*\nhost3 .*no router/s,
-  );
-  assert.match(
-    (await h1.weave('doctor')).stdout,
-    /^FAULT +to host3: .*no router is running there$/m,
-  );
-  const metrics = (await h1.api('GET', '/metrics')).body;
-  assert.match(metrics, /^weave_hosts\{state="stopped"\} 1$/m);
-  const uptimes = "[...document.querySelectorAll('#hosts [data-label=up]:not(.none)')]";
-  await browser.waitFor('the uptimes of two hosts', `${uptimes}.length === 2`);
-  assert.match(await browser.evaluate(`${uptimes}[1].textContent`), /^\d+ (s|min)$/);
-  await h2.weaveOk('password', 'rotate');
-  await browser.waitFor(
-    'password',
-    `/host1 received the new network password/.test(${textOf('events')})`,
-  );
-  assert.deepEqual(browser.health, [], 'no error, and nothing that the policy refuses');
-});
+e2e(
+  'the dashboard shows live traffic for three hosts and reports a killed router',
+  [],
+  async (lab, t) => {
+    const program = requireBrowser(t);
+    if (program === null) return;
+    const { hosts } = switchedHosts(lab, 3);
+    const args = ['--sample-flows', '--ipalloc-range', '10.32.0.0/16'];
+    await startMesh(hosts, { password: PASSWORD, args });
+    const [w1, w2] = await attachOneEach(hosts);
+    const [h1, h2, h3] = hosts as [Host, Host, Host];
+    const address = (await h1.weaveOk('expose')).trim();
+    const browser = await Browser.open(t, program, h1.netns, 'http://127.0.0.1:6782/');
+    await browser.view(WIDE);
+    await browser.waitFor('summary', `${summary} === 'All 3 hosts are connected'`);
+    await browser.waitFor('own address', `${textOf('own')}.includes('${address}')`);
+    await browser.waitFor('round trips', `/ ms/.test(${textOf('map')})`);
+    const ping = ['ping', '-n', '-i', '0.05', '-s', '1300', w2?.address ?? ''];
+    lab.start(w1?.netns ?? '', ping, { label: 'ping' });
+    await browser.waitFor('throughput', TRAFFIC);
+    await browser.waitFor('flows', `/${w2?.address}icmp[\\d.]+ [kM]bit/.test(${textOf('flows')})`);
+    await h3.stopRouter('SIGKILL');
+    // The host disappears from the topology, but the dashboard and other diagnostics still report it.
+    await browser.waitFor('verdict', `/^1 of 3 hosts can't be reached/.test(${summary})`);
+    await browser.waitFor(
+      'reason',
+      `/^host3: .*no router is running there/.test(${textOf('problems')})`,
+    );
+    await browser.waitFor('event', `/host3: .*no router/.test(${textOf('events')})`);
+    assert.match(await h1.weaveOk('events'), /host3 has joined\n.*\n?.* host3: .*no router/);
+    assert.match(
+      await h1.weaveOk('top', '--interval', '0.2'),
+      /can't be reached\n.*\nhost3 .*no router/s,
+    );
+    assert.match(
+      (await h1.weave('doctor')).stdout,
+      /^FAULT +to host3: .*no router is running there$/m,
+    );
+    const metrics = (await h1.api('GET', '/metrics')).body;
+    assert.match(metrics, /^weave_hosts\{state="stopped"\} 1$/m);
+    const uptimes = "[...document.querySelectorAll('#hosts [data-label=up]:not(.none)')]";
+    await browser.waitFor('the uptimes of two hosts', `${uptimes}.length === 2`);
+    assert.match(await browser.evaluate(`${uptimes}[1].textContent`), /^\d+ (s|min)$/);
+    await h2.weaveOk('password', 'rotate');
+    await browser.waitFor(
+      'password',
+      `/host1 received the new network password/.test(${textOf('events')})`,
+    );
+    assert.deepEqual(browser.health, [], 'no error, and nothing that the policy refuses');
+  },
+);
 
-/** Serves made-up networks. */
-async function openMadeUp(t: TestContext, program: string, count: number, faults: Faults = {}) {
+/** Serves a synthetic network from a fake router, and opens the dashboard in a browser. */
+async function openSyntheticNetwork(
+  t: TestContext,
+  program: string,
+  count: number,
+  faults: Faults = {},
+) {
   const control = new FakeRouter();
   control.reporter.base = madeUpNetwork(count, faults);
   Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
@@ -120,7 +129,7 @@ async function openMadeUp(t: TestContext, program: string, count: number, faults
   return { control, browser };
 }
 
-/** Names in the map that overlap each other, or leave it. */
+/** Browser script that lists map labels that overlap each other or extend outside the map. */
 const COLLISIONS = `(() => {
   const frame = document.getElementById('map').getBoundingClientRect();
   const texts = [...document.querySelectorAll('#map text')]
@@ -137,8 +146,8 @@ const COLLISIONS = `(() => {
   ];
 })()`;
 
-/** Texts with less contrast than WCAG 2 AA asks for, 4.5:1. */
-const FAINT = `(() => {
+/** Browser script that lists text with a contrast ratio below the WCAG 2 AA minimum of 4.5:1. */
+const LOW_CONTRAST = `(() => {
   const rgb = (text) => text.match(/[\\d.]+/g).map(Number);
   const light = ([r, g, b]) => [r, g, b].map((c) => c / 255)
     .map((c) => c <= 0.04045 ? c / 12.92 : ((c + 0.055) / 1.055) ** 2.4)
@@ -160,16 +169,16 @@ const FAINT = `(() => {
 
 const OVERFLOW = 'document.documentElement.scrollWidth - document.documentElement.clientWidth';
 
-test('readable with 1, 3, 30 and 300 hosts, on a phone and a desk, by day and night', async (t) => {
+test('the dashboard is legible with 1 to 300 hosts, on phone and desktop, in light and dark themes', async (t) => {
   const program = requireBrowser(t);
   if (program === null) return;
-  const { control, browser } = await openMadeUp(t, program, 1);
+  const { control, browser } = await openSyntheticNetwork(t, program, 1);
   await browser.waitFor('the page', `/second/.test(${summary})`);
   for (const count of [1, 3, 12, 30, 80, 300]) {
     const faults = count < 30 ? {} : { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] as const };
     control.reporter.base = madeUpNetwork(count, faults);
     Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
-    // It asks for the past only once a minute.
+    // Reload, because the dashboard fetches history only once a minute.
     await browser.evaluate('window.isOld = true; location.reload()');
     await browser.waitFor('the new page', '!window.isOld');
     const isLarge = count > 12;
@@ -183,10 +192,10 @@ test('readable with 1, 3, 30 and 300 hosts, on a phone and a desk, by day and ni
       );
       const what = `${count} hosts, ${view.width} pixels`;
       if (!isLarge) assert.deepEqual(await browser.evaluate(COLLISIONS), [], what);
-      assert.deepEqual(await browser.evaluate(FAINT), [], what);
+      assert.deepEqual(await browser.evaluate(LOW_CONTRAST), [], what);
       assert.equal(await browser.evaluate(OVERFLOW), 0, `nothing to scroll sideways: ${what}`);
     }
-    if (pictures !== '') await takePictures(browser, control, count, faults);
+    if (screenshotDir !== '') await takeScreenshots(browser, control, count, faults);
     if (count > 1) continue;
     const invitation = "document.getElementById('add').innerText";
     assert.match(await browser.evaluate(invitation), /weave join-token/);
@@ -195,11 +204,11 @@ test('readable with 1, 3, 30 and 300 hosts, on a phone and a desk, by day and ni
   assert.deepEqual(browser.health, []);
 });
 
-test('faults among 300 hosts stand out, search and keyboard lead to a host', async (t) => {
+test('the dashboard lists failing hosts first among 300, and supports search and keyboard navigation', async (t) => {
   const program = requireBrowser(t);
   if (program === null) return;
   const faults = { stopped: 42, lossy: 6, oneWay: [7, 123] } as const;
-  const { browser } = await openMadeUp(t, program, 300, faults);
+  const { browser } = await openSyntheticNetwork(t, program, 300, faults);
   await browser.view(WIDE);
   await browser.waitFor('summary', `/^1 of 300 hosts/.test(${summary})`);
   assert.equal(await browser.evaluate(summary), "1 of 300 hosts can't be reached");
@@ -214,7 +223,7 @@ test('faults among 300 hosts stand out, search and keyboard lead to a host', asy
   assert.match(`${first} ${second}`, new RegExp(`^${stopped}.*stopped.* ${lossy}.*lossy.*12 %`));
   await browser.evaluate("document.querySelector('[data-all=hosts]').click()");
   assert.equal((await browser.evaluate<string[]>(rows)).length, 300);
-  // By keyboard alone: search, a host and its details, and the connection of two others.
+  // Using only the keyboard, search for a host, open its details, and select a pair in the matrix.
   await browser.press('/');
   for (const letter of 'shop-250') await browser.press(letter);
   await browser.waitFor('search', `${rows}.length === 1`);
@@ -237,28 +246,31 @@ test('faults among 300 hosts stand out, search and keyboard lead to a host', asy
   assert.deepEqual(browser.health, []);
 });
 
-/** @returns texts of these elements, as far as they are on the first screen. */
-const inSight = (selector: string): string =>
+/**
+ * Returns a browser script that lists the text of matching elements that are visible without
+ * scrolling.
+ */
+const visibleText = (selector: string): string =>
   `[...document.querySelectorAll('${selector}')]
     .filter((one) => one.getBoundingClientRect().bottom < innerHeight).map((one) => one.textContent)`;
 
-test('a slow host among 300, and a short fault long ago, show without a click', async (t) => {
+test('the dashboard highlights a slow host and an earlier outage among 300 hosts without interaction', async (t) => {
   const program = requireBrowser(t);
   if (program === null) return;
-  // Only the others have measured the slow one.
-  const { browser } = await openMadeUp(t, program, 300, { slow: 211, relayed: 211 });
+  // The slow host is relayed, so only other hosts have measured its latency.
+  const { browser } = await openSyntheticNetwork(t, program, 300, { slow: 211, relayed: 211 });
   await browser.waitFor('summary', `${summary} === 'All 300 hosts are connected'`);
   t.diagnostic(`shown after ${await browser.evaluate('Math.round(performance.now())')} ms`);
   const [slow, away] = [211, 224].map(nicknameOf);
   for (const view of [PHONE, WIDE]) {
     await browser.view(view);
-    const notes = (await browser.evaluate<string[]>(inSight('#facts span'))).join('; ');
+    const notes = (await browser.evaluate<string[]>(visibleText('#facts span'))).join('; ');
     assert.match(notes, new RegExp(`Slower than the rest: ${slow} \\(\\d{3} ms\\);`));
     assert.match(notes, new RegExp(`Recovered in the last hour: ${away};`));
     assert.match(notes, /Versions differ: 3.0.1 \(299 hosts\), 3.0.0 \(1 host\)$/);
   }
-  const rows = await browser.evaluate<string[]>(inSight('#hosts tr'));
+  const rows = await browser.evaluate<string[]>(visibleText('#hosts tr'));
   assert.match(rows[0] ?? '', new RegExp(`^${slow}3.0.0relayed`));
   assert.match(rows[1] ?? '', new RegExp(`^${away}connectedProblems in 1 of the last 60 minutes`));
-  assert.equal((await browser.evaluate<string[]>(inSight('#hosts rect.fault'))).length, 1);
+  assert.equal((await browser.evaluate<string[]>(visibleText('#hosts rect.fault'))).length, 1);
 });

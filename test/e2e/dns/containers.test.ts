@@ -1,7 +1,7 @@
 /**
- * Names that containers of an engine get by themselves; the engine is a stand-in with Docker's API.
+ * Tests automatic DNS registration of containers, using a fake engine that serves the Docker API.
  *
- *   containers, a namespace with a process each ── [h1]        asked on 127.0.0.1
+ *   containers (one namespace and process each) ── [h1]        queries go to 127.0.0.1
  *
  * @tools dig dnsmasq
  */
@@ -46,125 +46,152 @@ async function start(lab: Lab, args: readonly string[]) {
   return { host, engine, options, run, ask, becomes };
 }
 
-e2e('containers are named by host name, container name or label', TOOLS, async (lab) => {
-  const naming = ['--hostname-from-label', 'app', '--hostname-match', '^aws-[0-9]+-(.*)$'];
-  const { host, run, becomes, ask } = await start(lab, [...naming, '--hostname-replacement', '$1']);
-  const byName = run({ name: 'aws-12798186823-foo' });
-  const full = run({ name: 'x', hostname: 'own', domainname: 'weave.local' });
-  const labelled = run({ name: 'y', labels: { app: 'shop' } });
-  const foreign = run({ name: 'z', hostname: 'www', domainname: 'example.com' });
-  for (const [index, { id }] of [byName, full, labelled, foreign].entries()) {
-    await host.weaveOk('attach', `10.40.0.${index + 1}/16`, id);
-  }
-  await becomes('foo.weave.local', ['10.40.0.1']);
-  assert.deepEqual(await ask('own.weave.local'), ['10.40.0.2']);
-  assert.deepEqual(await ask('shop.weave.local'), ['10.40.0.3']);
-  assert.deepEqual(await ask('z.weave.local'), []);
-  const page = await host.weaveOk('status', 'dns');
-  assert.match(page, new RegExp(`^foo +10\\.40\\.0\\.1 +${byName.id.slice(0, 12)} `));
-  // By the name of the container and without addresses: all that it has.
-  await host.weaveOk('dns-add', '10.40.0.1', 'aws-12798186823-foo', '-h', 'more.weave.local');
-  assert.deepEqual(await ask('more.weave.local'), ['10.40.0.1']);
-  await host.weaveOk('dns-remove', '10.40.0.1', 'aws-12798186823-foo');
-  assert.deepEqual(await ask('foo.weave.local'), []);
-});
+e2e(
+  "a container's DNS name comes from its hostname, container name or label",
+  TOOLS,
+  async (lab) => {
+    const naming = ['--hostname-from-label', 'app', '--hostname-match', '^aws-[0-9]+-(.*)$'];
+    const { host, run, becomes, ask } = await start(lab, [
+      ...naming,
+      '--hostname-replacement',
+      '$1',
+    ]);
+    const byName = run({ name: 'aws-12798186823-foo' });
+    const full = run({ name: 'x', hostname: 'own', domainname: 'weave.local' });
+    const labelled = run({ name: 'y', labels: { app: 'shop' } });
+    const foreign = run({ name: 'z', hostname: 'www', domainname: 'example.com' });
+    for (const [index, { id }] of [byName, full, labelled, foreign].entries()) {
+      await host.weaveOk('attach', `10.40.0.${index + 1}/16`, id);
+    }
+    await becomes('foo.weave.local', ['10.40.0.1']);
+    assert.deepEqual(await ask('own.weave.local'), ['10.40.0.2']);
+    assert.deepEqual(await ask('shop.weave.local'), ['10.40.0.3']);
+    assert.deepEqual(await ask('z.weave.local'), []);
+    const page = await host.weaveOk('status', 'dns');
+    assert.match(page, new RegExp(`^foo +10\\.40\\.0\\.1 +${byName.id.slice(0, 12)} `));
+    // dns-add and dns-remove accept a container name in place of its ID.
+    await host.weaveOk('dns-add', '10.40.0.1', 'aws-12798186823-foo', '-h', 'more.weave.local');
+    assert.deepEqual(await ask('more.weave.local'), ['10.40.0.1']);
+    await host.weaveOk('dns-remove', '10.40.0.1', 'aws-12798186823-foo');
+    assert.deepEqual(await ask('foo.weave.local'), []);
+  },
+);
 
-e2e('names of dead containers go, also of those that died unseen', TOOLS, async (lab) => {
-  const { host, engine, options, run, becomes, ask } = await start(lab, []);
-  const [one, two, three] = [run({ name: 'one' }), run({ name: 'two' }), run({ name: 'three' })];
-  for (const [index, { id }] of [one, two, three].entries()) {
-    await host.weaveOk('attach', `10.40.0.${index + 1}/16`, id);
-  }
-  const { id } = run({ name: 'quiet' });
-  await host.weaveOk('attach', '10.40.0.9/16', '--without-dns', id);
-  await becomes('three.weave.local', ['10.40.0.3']);
-  // The namespace lives on, as that of a container does which others share.
-  engine.die(one);
-  await becomes('one.weave.local', []);
-  engine.dropStreams();
-  engine.die(two);
-  await becomes('two.weave.local', []);
-  // A dead container gets no name by hand.
-  const added = await host.weave('dns-add', '10.40.0.2', 'two', '-h', 'two.weave.local');
-  assert.deepEqual([added.code, added.stderr], [1, 'two is not running; nothing was added\n']);
-  assert.deepEqual(await ask('two.weave.local'), []);
-  // smoke 255: names of running containers return with the router
-  await host.stopRouter('SIGKILL');
-  await host.startRouter(options);
-  await becomes('three.weave.local', ['10.40.0.3']);
-  assert.deepEqual(await ask('one.weave.local'), []);
-  assert.deepEqual(await ask('quiet.weave.local'), []);
-});
+e2e(
+  'DNS records are removed when a container dies, even if the event was missed',
+  TOOLS,
+  async (lab) => {
+    const { host, engine, options, run, becomes, ask } = await start(lab, []);
+    const [one, two, three] = [run({ name: 'one' }), run({ name: 'two' }), run({ name: 'three' })];
+    for (const [index, { id }] of [one, two, three].entries()) {
+      await host.weaveOk('attach', `10.40.0.${index + 1}/16`, id);
+    }
+    const { id } = run({ name: 'quiet' });
+    await host.weaveOk('attach', '10.40.0.9/16', '--without-dns', id);
+    await becomes('three.weave.local', ['10.40.0.3']);
+    // The network namespace outlives the container, as it does when other containers share it.
+    engine.die(one);
+    await becomes('one.weave.local', []);
+    engine.dropStreams();
+    engine.die(two);
+    await becomes('two.weave.local', []);
+    // dns-add refuses a container that is not running.
+    const added = await host.weave('dns-add', '10.40.0.2', 'two', '-h', 'two.weave.local');
+    assert.deepEqual([added.code, added.stderr], [1, 'two is not running; nothing was added\n']);
+    assert.deepEqual(await ask('two.weave.local'), []);
+    // Weave Net 2 smoke test 255: records of running containers are restored after a router restart.
+    await host.stopRouter('SIGKILL');
+    await host.startRouter(options);
+    await becomes('three.weave.local', ['10.40.0.3']);
+    assert.deepEqual(await ask('one.weave.local'), []);
+    assert.deepEqual(await ask('quiet.weave.local'), []);
+  },
+);
 
-e2e('the first container finds a name server on the bridge of Docker', TOOLS, async (lab) => {
-  const { hosts } = switchedHosts(lab, 1);
-  const [host] = hosts as [Host];
-  // As after the end of the last container: the bridge is up, but without carrier.
-  lab.ip(host.netns, [
-    'link add docker0 type bridge',
-    'address add 172.17.0.1/16 dev docker0',
-    'link set docker0 up',
-    'link add gone type veth peer name end',
-    'link set gone master docker0 up',
-    'link set end up',
-    'link delete gone',
-  ]);
-  await waitFor('docker0 without carrier', DEADLINE_MS, async () => {
-    const { stdout } = await lab.exec(host.netns, ['ip', 'link', 'show', 'docker0']);
-    return stdout.includes('NO-CARRIER');
-  });
-  await host.startRouter({ args: ['--resolv-conf='] });
-  assert.equal(await host.weaveOk('dns-args'), '--dns=172.17.0.1 --dns-search=weave.local.');
-  await host.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
-  assert.deepEqual(await digShort(lab, host.netns, '172.17.0.1', 'one.weave.local'), ['10.1.0.1']);
-  // Compose makes a network, and its containers begin to ask at once.
-  const container = lab.addNetns('c');
-  lab.ip(container, ['link add eth0 type veth peer name end', 'link set eth0 up']);
-  lab.ip(container, [`link set end netns ${host.netns}`, 'address add 172.20.0.2/16 dev eth0']);
-  lab.ip(container, ['route add default via 172.20.0.1']);
-  lab.ip(host.netns, ['address add 172.20.0.1/16 dev end', 'link set end up']);
-  const { status } = await dig(lab, container, '172.17.0.1', 'one.weave.local', '+tries=1');
-  assert.equal(status, 'NOERROR');
-});
-
-e2e('port 53 is free for other name servers of the host', [...TOOLS, 'dnsmasq'], async (lab) => {
-  const [host] = switchedHosts(lab, 1).hosts as [Host];
-  lab.ip(host.netns, [
-    'link add docker0 type bridge',
-    'address add 172.17.0.1/16 dev docker0',
-    'link set docker0 up',
-  ]);
-  const startDnsmasq = async (): Promise<{ kill: (signal: 'SIGKILL') => void }> => {
-    // As Debian's package starts it: on all addresses.
-    const options = ['--keep-in-foreground', '--no-resolv', '--no-hosts', '--conf-file=/dev/null'];
-    const more = ['--address=/www.example/192.0.2.80', '--pid-file=', '--user=root'];
-    const server = lab.start(host.netns, ['dnsmasq', ...options, ...more], { label: 'dnsmasq' });
-    await waitFor('answer of dnsmasq', DEADLINE_MS, async () => {
-      const answers = await digShort(lab, host.netns, host.address, 'www.example');
-      return `${answers}` === '192.0.2.80';
+e2e(
+  "the DNS server answers on Docker's bridge before any container has started",
+  TOOLS,
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 1);
+    const [host] = hosts as [Host];
+    // With no containers running, docker0 is up but has no carrier.
+    lab.ip(host.netns, [
+      'link add docker0 type bridge',
+      'address add 172.17.0.1/16 dev docker0',
+      'link set docker0 up',
+      'link add gone type veth peer name end',
+      'link set gone master docker0 up',
+      'link set end up',
+      'link delete gone',
+    ]);
+    await waitFor('docker0 without carrier', DEADLINE_MS, async () => {
+      const { stdout } = await lab.exec(host.netns, ['ip', 'link', 'show', 'docker0']);
+      return stdout.includes('NO-CARRIER');
     });
-    return server;
-  };
-  const workload = lab.addNetns('w');
-  const names = async (server: string): Promise<string[]> =>
-    digShort(lab, workload, server, 'one.weave.local');
-  await host.startRouter({ args: ['--resolv-conf='] });
-  await host.weaveOk('expose', '10.2.1.100/24');
-  await host.weaveOk('attach', '10.2.1.1/24', workload);
-  await host.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
-  const dnsmasq = await startDnsmasq();
-  assert.deepEqual(await names('10.2.1.100'), ['10.1.0.1']);
-  assert.equal(await host.weaveOk('dns-lookup', 'one'), '10.1.0.1\n');
-  assert.equal(await host.weaveOk('dns-args'), '--dns=172.17.0.1 --dns-search=weave.local.');
-  // Who served containers before the router came goes on to do so.
-  await host.stopRouter();
-  assert.deepEqual(await digShort(lab, host.netns, '172.17.0.1', 'www.example'), ['192.0.2.80']);
-  await host.startRouter({ args: ['--resolv-conf='] });
-  assert.deepEqual(await digShort(lab, host.netns, '172.17.0.1', 'www.example'), ['192.0.2.80']);
-  assert.equal(await host.weaveOk('dns-args'), '--dns=10.2.1.100 --dns-search=weave.local.');
-  assert.deepEqual(await names('10.2.1.100'), ['10.1.0.1']);
-  dnsmasq.kill('SIGKILL');
-  await waitFor('the bridge of Docker', DEADLINE_MS, async () =>
-    (await host.weaveOk('dns-args')).includes('172.17.0.1'),
-  );
-});
+    await host.startRouter({ args: ['--resolv-conf='] });
+    assert.equal(await host.weaveOk('dns-args'), '--dns=172.17.0.1 --dns-search=weave.local.');
+    await host.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
+    assert.deepEqual(await digShort(lab, host.netns, '172.17.0.1', 'one.weave.local'), [
+      '10.1.0.1',
+    ]);
+    // Simulate Compose, which creates a network whose containers send queries immediately.
+    const container = lab.addNetns('c');
+    lab.ip(container, ['link add eth0 type veth peer name end', 'link set eth0 up']);
+    lab.ip(container, [`link set end netns ${host.netns}`, 'address add 172.20.0.2/16 dev eth0']);
+    lab.ip(container, ['route add default via 172.20.0.1']);
+    lab.ip(host.netns, ['address add 172.20.0.1/16 dev end', 'link set end up']);
+    const { status } = await dig(lab, container, '172.17.0.1', 'one.weave.local', '+tries=1');
+    assert.equal(status, 'NOERROR');
+  },
+);
+
+e2e(
+  'the router leaves port 53 available to other DNS servers on the host',
+  [...TOOLS, 'dnsmasq'],
+  async (lab) => {
+    const [host] = switchedHosts(lab, 1).hosts as [Host];
+    lab.ip(host.netns, [
+      'link add docker0 type bridge',
+      'address add 172.17.0.1/16 dev docker0',
+      'link set docker0 up',
+    ]);
+    const startDnsmasq = async (): Promise<{ kill: (signal: 'SIGKILL') => void }> => {
+      // Listen on all addresses, as Debian's dnsmasq package does.
+      const options = [
+        '--keep-in-foreground',
+        '--no-resolv',
+        '--no-hosts',
+        '--conf-file=/dev/null',
+      ];
+      const more = ['--address=/www.example/192.0.2.80', '--pid-file=', '--user=root'];
+      const server = lab.start(host.netns, ['dnsmasq', ...options, ...more], { label: 'dnsmasq' });
+      await waitFor('answer of dnsmasq', DEADLINE_MS, async () => {
+        const answers = await digShort(lab, host.netns, host.address, 'www.example');
+        return `${answers}` === '192.0.2.80';
+      });
+      return server;
+    };
+    const workload = lab.addNetns('w');
+    const names = async (server: string): Promise<string[]> =>
+      digShort(lab, workload, server, 'one.weave.local');
+    await host.startRouter({ args: ['--resolv-conf='] });
+    await host.weaveOk('expose', '10.2.1.100/24');
+    await host.weaveOk('attach', '10.2.1.1/24', workload);
+    await host.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
+    const dnsmasq = await startDnsmasq();
+    assert.deepEqual(await names('10.2.1.100'), ['10.1.0.1']);
+    assert.equal(await host.weaveOk('dns-lookup', 'one'), '10.1.0.1\n');
+    assert.equal(await host.weaveOk('dns-args'), '--dns=172.17.0.1 --dns-search=weave.local.');
+    // A DNS server that was serving containers before the router started continues to do so.
+    await host.stopRouter();
+    assert.deepEqual(await digShort(lab, host.netns, '172.17.0.1', 'www.example'), ['192.0.2.80']);
+    await host.startRouter({ args: ['--resolv-conf='] });
+    assert.deepEqual(await digShort(lab, host.netns, '172.17.0.1', 'www.example'), ['192.0.2.80']);
+    assert.equal(await host.weaveOk('dns-args'), '--dns=10.2.1.100 --dns-search=weave.local.');
+    assert.deepEqual(await names('10.2.1.100'), ['10.1.0.1']);
+    dnsmasq.kill('SIGKILL');
+    await waitFor('the bridge of Docker', DEADLINE_MS, async () =>
+      (await host.weaveOk('dns-args')).includes('172.17.0.1'),
+    );
+  },
+);

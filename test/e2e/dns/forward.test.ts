@@ -1,7 +1,8 @@
 /**
- * Names of the rest of the world, and answers of any size.
+ * Tests forwarding of external DNS queries, large responses and access control.
  *
  *   [h1] ── switch ── [h2] dnsmasq 198.51.100.2, .102, .103: the resolvers of h1
+ *
  *
  * @tools dig dnsmasq
  */
@@ -18,7 +19,7 @@ import { waitFor } from '../../support/wait.js';
 const TOOLS = ['dig', 'dnsmasq'];
 const RESOLVERS = ['198.51.100.2', '198.51.100.102'] as const;
 
-/** A resolver that knows `www.example` under an address of its own. */
+/** Makes the router's DNS server listen on all IPv4 addresses. */
 const LISTEN = '--dns-listen-address=0.0.0.0:53';
 
 function startResolver(lab: Lab, host: Host, address: string, known: string): void {
@@ -40,87 +41,106 @@ function start(lab: Lab): { h1: Host; h2: Host; resolvConf: string } {
   return { h1, h2, resolvConf: join(h1.folder, 'resolv.conf') };
 }
 
-e2e('other names go to the resolvers of the host, which may change', TOOLS, async (lab) => {
-  const { h1, h2, resolvConf } = start(lab);
-  startResolver(lab, h2, RESOLVERS[0], '192.0.2.80');
-  startResolver(lab, h2, RESOLVERS[1], '192.0.2.81');
-  // The option that ended the original, ourselves, and a server that is not there.
-  const others = 'options trust-ad\nnameserver 127.0.0.1\nnameserver 198.51.100.99\n';
-  writeFileSync(resolvConf, `${others}nameserver ${RESOLVERS[0]}\n`);
-  await h1.startRouter({ args: [LISTEN, '--resolv-conf', resolvConf] });
-  const ask = (...words: string[]) => digShort(lab, h1.netns, '127.0.0.1', ...words);
-  await waitFor('answer of a resolver', 10_000, async () => {
-    return `${await ask('www.example', '+time=4')}` === '192.0.2.80';
-  });
-  assert.deepEqual(await ask('www.example', '+tcp', '+time=4'), ['192.0.2.80']);
-  // A laptop in another network: what was prepared to ask would do so from the old address.
-  const [before, after] = [`${h1.address}/24`, '198.51.100.77/24'];
-  lab.ip(h1.netns, [`address del ${before} dev eth0`, `address add ${after} dev eth0`]);
-  assert.deepEqual(await ask('www.example', '+tries=1', '+time=4'), ['192.0.2.80']);
-  const nothing = await dig(lab, h1.netns, '127.0.0.1', 'nope.example');
-  assert.equal(nothing.status, 'NXDOMAIN');
-  const upstream = '{{json .DNS.Upstream}}';
-  assert.equal(await h1.weaveOk('report', '-f', upstream), `["198.51.100.99","${RESOLVERS[0]}"]`);
-  // smoke 290 and the 5 s of the original
-  writeFileSync(resolvConf, `nameserver ${RESOLVERS[1]}\n`);
-  await waitFor('answer of the new resolver', 5_000, async () => {
-    return `${await ask('www.example')}` === '192.0.2.81';
-  });
-  writeFileSync(resolvConf, '');
-  await waitFor('no resolver', 5_000, async () => {
-    return (await dig(lab, h1.netns, '127.0.0.1', 'www.example')).status === 'SERVFAIL';
-  });
-  await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'still.weave.local');
-  assert.deepEqual(await ask('still'), ['10.1.0.1']);
-});
+e2e(
+  "external DNS queries are forwarded to the host's resolvers and follow changes to resolv.conf",
+  TOOLS,
+  async (lab) => {
+    const { h1, h2, resolvConf } = start(lab);
+    startResolver(lab, h2, RESOLVERS[0], '192.0.2.80');
+    startResolver(lab, h2, RESOLVERS[1], '192.0.2.81');
+    // Include an option that crashed Weave Net 2, the router's own address and an unreachable server.
+    const others = 'options trust-ad\nnameserver 127.0.0.1\nnameserver 198.51.100.99\n';
+    writeFileSync(resolvConf, `${others}nameserver ${RESOLVERS[0]}\n`);
+    await h1.startRouter({ args: [LISTEN, '--resolv-conf', resolvConf] });
+    const ask = (...words: string[]) => digShort(lab, h1.netns, '127.0.0.1', ...words);
+    await waitFor('answer of a resolver', 10_000, async () => {
+      return `${await ask('www.example', '+time=4')}` === '192.0.2.80';
+    });
+    assert.deepEqual(await ask('www.example', '+tcp', '+time=4'), ['192.0.2.80']);
+    // Change the host's address, as on a roaming laptop. Sockets opened earlier would use the old
+    // source address.
+    const [before, after] = [`${h1.address}/24`, '198.51.100.77/24'];
+    lab.ip(h1.netns, [`address del ${before} dev eth0`, `address add ${after} dev eth0`]);
+    assert.deepEqual(await ask('www.example', '+tries=1', '+time=4'), ['192.0.2.80']);
+    const nothing = await dig(lab, h1.netns, '127.0.0.1', 'nope.example');
+    assert.equal(nothing.status, 'NXDOMAIN');
+    const upstream = '{{json .DNS.Upstream}}';
+    assert.equal(await h1.weaveOk('report', '-f', upstream), `["198.51.100.99","${RESOLVERS[0]}"]`);
+    // Weave Net 2 smoke test 290: changes to resolv.conf take effect within 5 s.
+    writeFileSync(resolvConf, `nameserver ${RESOLVERS[1]}\n`);
+    await waitFor('answer of the new resolver', 5_000, async () => {
+      return `${await ask('www.example')}` === '192.0.2.81';
+    });
+    writeFileSync(resolvConf, '');
+    await waitFor('no resolver', 5_000, async () => {
+      return (await dig(lab, h1.netns, '127.0.0.1', 'www.example')).status === 'SERVFAIL';
+    });
+    await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'still.weave.local');
+    assert.deepEqual(await ask('still'), ['10.1.0.1']);
+  },
+);
 
-e2e('two routers that are each other’s resolvers end the circle', TOOLS, async (lab) => {
-  const { h1, h2, resolvConf } = start(lab);
-  writeFileSync(resolvConf, `nameserver ${h2.address}\n`);
-  const back = join(h2.folder, 'resolv.conf');
-  writeFileSync(back, `nameserver ${h1.address}\n`);
-  await h2.startRouter({ args: [LISTEN, '--resolv-conf', back] });
-  await h1.startRouter({ args: [LISTEN, '--resolv-conf', resolvConf] });
-  await waitFor('circle found', 5_000, async () => {
-    return /forwards queries back/.test(await h1.weaveOk('report', '-f', '{{.WeaveNet.Warnings}}'));
-  });
-  const { status } = await dig(lab, h1.netns, '127.0.0.1', 'www.example');
-  assert.equal(status, 'SERVFAIL');
-});
+e2e(
+  'a DNS forwarding loop between two routers is detected and returns SERVFAIL',
+  TOOLS,
+  async (lab) => {
+    const { h1, h2, resolvConf } = start(lab);
+    writeFileSync(resolvConf, `nameserver ${h2.address}\n`);
+    const back = join(h2.folder, 'resolv.conf');
+    writeFileSync(back, `nameserver ${h1.address}\n`);
+    await h2.startRouter({ args: [LISTEN, '--resolv-conf', back] });
+    await h1.startRouter({ args: [LISTEN, '--resolv-conf', resolvConf] });
+    await waitFor('circle found', 5_000, async () => {
+      return /forwards queries back/.test(
+        await h1.weaveOk('report', '-f', '{{.WeaveNet.Warnings}}'),
+      );
+    });
+    const { status } = await dig(lab, h1.netns, '127.0.0.1', 'www.example');
+    assert.equal(status, 'SERVFAIL');
+  },
+);
 
-e2e('fifty addresses: cut over UDP, whole over TCP and with EDNS', TOOLS, async (lab) => {
-  const { h1 } = start(lab);
-  await h1.startRouter({ args: [LISTEN, '--resolv-conf='] });
-  const addresses = Array.from({ length: 50 }, (_, i) => `10.2.1.${i + 1}`);
-  await h1.weaveOk('dns-add', ...addresses, '-h', 'fifty.weave.local');
-  const ask = (...words: string[]) =>
-    dig(lab, h1.netns, '127.0.0.1', 'fifty.weave.local', ...words);
-  const cut = await ask('+ignore');
-  assert.ok(cut.flags.includes('tc'));
-  assert.ok(cut.answers.length >= 14 && cut.answers.length < 50, `${cut.answers.length}`);
-  for (const whole of [await ask(), await ask('+tcp'), await ask('+edns', '+bufsize=1232')]) {
-    assert.equal(whole.answers.length, 50);
-    assert.ok(!whole.flags.includes('tc'));
-  }
-});
+e2e(
+  'a DNS response with 50 addresses is truncated over plain UDP, but complete over TCP or with EDNS',
+  TOOLS,
+  async (lab) => {
+    const { h1 } = start(lab);
+    await h1.startRouter({ args: [LISTEN, '--resolv-conf='] });
+    const addresses = Array.from({ length: 50 }, (_, i) => `10.2.1.${i + 1}`);
+    await h1.weaveOk('dns-add', ...addresses, '-h', 'fifty.weave.local');
+    const ask = (...words: string[]) =>
+      dig(lab, h1.netns, '127.0.0.1', 'fifty.weave.local', ...words);
+    const cut = await ask('+ignore');
+    assert.ok(cut.flags.includes('tc'));
+    assert.ok(cut.answers.length >= 14 && cut.answers.length < 50, `${cut.answers.length}`);
+    for (const whole of [await ask(), await ask('+tcp'), await ask('+edns', '+bufsize=1232')]) {
+      assert.equal(whole.answers.length, 50);
+      assert.ok(!whole.flags.includes('tc'));
+    }
+  },
+);
 
-e2e('strangers get a refusal no longer than their query, others by option', TOOLS, async (lab) => {
-  const { h1, h2 } = start(lab);
-  // Their network is none of h1's: it is reached by a route.
-  lab.ip(h2.netns, ['addr add 203.0.113.9/24 dev lo']);
-  lab.ip(h1.netns, ['route add 203.0.113.0/24 via 198.51.100.2']);
-  await h1.startRouter({ args: [LISTEN, '--resolv-conf='] });
-  await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
-  const asStranger = () =>
-    dig(lab, h2.netns, h1.address, '-b', '203.0.113.9', 'one.weave.local', '+nocmd');
-  assert.equal((await asStranger()).status, 'REFUSED');
-  assert.deepEqual(await digShort(lab, h2.netns, h1.address, 'one.weave.local'), ['10.1.0.1']);
-  // The thread tells its counts four times a second.
-  await waitFor('the count', 30_000, async () => {
-    const metrics = await h1.api('GET', '/metrics');
-    return /^weave_dns_drops_total\{reason="stranger"\} 1$/m.test(metrics.body);
-  });
-  await h1.stopRouter();
-  await h1.startRouter({ args: [LISTEN, '--resolv-conf=', '--dns-allow', '203.0.113.0/24'] });
-  assert.equal((await asStranger()).status, 'NOERROR');
-});
+e2e(
+  'DNS queries from remote networks are refused unless --dns-allow permits them',
+  TOOLS,
+  async (lab) => {
+    const { h1, h2 } = start(lab);
+    // The client's network is not directly connected to h1.
+    lab.ip(h2.netns, ['addr add 203.0.113.9/24 dev lo']);
+    lab.ip(h1.netns, ['route add 203.0.113.0/24 via 198.51.100.2']);
+    await h1.startRouter({ args: [LISTEN, '--resolv-conf='] });
+    await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
+    const queryFromRemoteNetwork = () =>
+      dig(lab, h2.netns, h1.address, '-b', '203.0.113.9', 'one.weave.local', '+nocmd');
+    assert.equal((await queryFromRemoteNetwork()).status, 'REFUSED');
+    assert.deepEqual(await digShort(lab, h2.netns, h1.address, 'one.weave.local'), ['10.1.0.1']);
+    // The DNS thread publishes its counters four times per second.
+    await waitFor('the count', 30_000, async () => {
+      const metrics = await h1.api('GET', '/metrics');
+      return /^weave_dns_drops_total\{reason="stranger"\} 1$/m.test(metrics.body);
+    });
+    await h1.stopRouter();
+    await h1.startRouter({ args: [LISTEN, '--resolv-conf=', '--dns-allow', '203.0.113.0/24'] });
+    assert.equal((await queryFromRemoteNetwork()).status, 'NOERROR');
+  },
+);

@@ -1,7 +1,7 @@
 /**
- * Hosts get an address and a name on the overlay by themselves, and find each other by it.
+ * Tests that hosts automatically get an overlay address and name, and can reach each other by name.
  *
- *   [h1] ── switch ── [h2], each with an /etc/hosts of its own
+ *   [h1] ── switch ── [h2], each with its own /etc/hosts
  *
  * @tools dnsmasq socat
  */
@@ -14,7 +14,7 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
 
 const DEADLINE_MS = 20_000;
-const ORIGINAL = '127.0.0.1\tlocalhost\n';
+const INITIAL_HOSTS_FILE = '127.0.0.1\tlocalhost\n';
 
 const hostsFile = (host: Host): string => join(host.folder, 'etc/hosts');
 
@@ -23,7 +23,7 @@ async function start(host: Host, peers: readonly string[] = []): Promise<void> {
   await host.startRouter({ password: PASSWORD, args, peers });
 }
 
-/** @returns where this host finds a name, once it does. */
+/** Waits for the name to appear in the host's /etc/hosts, and returns its address. */
 function addressOf(host: Host, name: string): Promise<string> {
   return waitFor(`${name} on ${host.label}`, DEADLINE_MS, async () => {
     const line = new RegExp(`^(\\S+)\\t${name}\\.weave\\.local ${name} kept-by`, 'm');
@@ -40,11 +40,11 @@ async function expectPing(host: Host, address: string): Promise<void> {
 function prepare(hosts: readonly Host[]): void {
   for (const host of hosts) {
     mkdirSync(join(host.folder, 'etc'));
-    writeFileSync(hostsFile(host), ORIGINAL);
+    writeFileSync(hostsFile(host), INITIAL_HOSTS_FILE);
   }
 }
 
-e2e('two hosts find each other by name, again after a reboot', [], async (lab) => {
+e2e('two hosts resolve each other by name, including after a reboot', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 2);
   const [h1, h2] = hosts as [Host, Host];
   prepare(hosts);
@@ -66,12 +66,12 @@ e2e('two hosts find each other by name, again after a reboot', [], async (lab) =
   await start(h2, [h1.address]);
   await expectPing(h2, one);
   assert.equal(await addressOf(h1, 'host2'), two);
-  // What was hidden stays so, and nobody finds it any more.
+  // `weave hide` removes the host's name from all hosts, and persists across restarts.
   await h2.weaveOk('hide');
   await waitFor('end of the name', DEADLINE_MS, async () => {
     return !readFileSync(hostsFile(h1), 'utf8').includes('host2');
   });
-  assert.equal(readFileSync(hostsFile(h2), 'utf8'), ORIGINAL);
+  assert.equal(readFileSync(hostsFile(h2), 'utf8'), INITIAL_HOSTS_FILE);
   await h2.stopRouter();
   await start(h2, [h1.address]);
   await h2.waitEstablished(h1);
@@ -82,11 +82,11 @@ e2e('two hosts find each other by name, again after a reboot', [], async (lab) =
   });
   await h1.api('POST', '/stop');
   await h1.router?.ended;
-  assert.equal(readFileSync(hostsFile(h1), 'utf8'), ORIGINAL);
+  assert.equal(readFileSync(hostsFile(h1), 'utf8'), INITIAL_HOSTS_FILE);
 });
 
 e2e(
-  'a peer is called on the underlay, though its name leads into the overlay',
+  'a peer is dialled on the underlay even if its name resolves to an overlay address',
   ['dnsmasq'],
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2, { underlay: '4' });
@@ -113,7 +113,7 @@ e2e(
       assert.match((await h2.weave('connect', peer)).stderr, /use the host's underlay address/);
     }
     assert.match((await h2.weave('doctor', 'host1')).stdout, /^ok +host host1: it belongs/m);
-    // The lines of a router that was killed are still there.
+    // A killed router leaves its entries in /etc/hosts.
     await h2.stopRouter('SIGKILL');
     await start(h2, ['host1']);
     assert.equal((await h2.waitEstablished(h1)).Address, `${h1.address}:6783`);
@@ -121,48 +121,56 @@ e2e(
   },
 );
 
-e2e('two hosts that both ran alone end with two addresses', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 2);
-  const [h1, h2] = hosts as [Host, Host];
-  prepare(hosts);
-  for (const host of hosts) await start(host);
-  const before = [await addressOf(h1, 'host1'), await addressOf(h2, 'host2')];
-  assert.equal(before[0], before[1]);
-  await h2.weaveOk('connect', h1.address);
-  await waitFor('two addresses', DEADLINE_MS, async () => {
-    const own = [await addressOf(h1, 'host1'), await addressOf(h2, 'host2')];
-    const others = [await addressOf(h2, 'host1'), await addressOf(h1, 'host2')];
-    return own[0] !== own[1] && own.join() === others.join();
-  });
-  await expectPing(h2, await addressOf(h2, 'host1'));
-});
+e2e(
+  'two hosts that started separately get distinct overlay addresses once connected',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2);
+    const [h1, h2] = hosts as [Host, Host];
+    prepare(hosts);
+    for (const host of hosts) await start(host);
+    const before = [await addressOf(h1, 'host1'), await addressOf(h2, 'host2')];
+    assert.equal(before[0], before[1]);
+    await h2.weaveOk('connect', h1.address);
+    await waitFor('two addresses', DEADLINE_MS, async () => {
+      const own = [await addressOf(h1, 'host1'), await addressOf(h2, 'host2')];
+      const others = [await addressOf(h2, 'host1'), await addressOf(h1, 'host2')];
+      return own[0] !== own[1] && own.join() === others.join();
+    });
+    await expectPing(h2, await addressOf(h2, 'host1'));
+  },
+);
 
-e2e('a host takes no address by which it would lose those it talks to', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 2);
-  const [h1, h2] = hosts as [Host, Host];
-  prepare(hosts);
-  // An administrator from a network of the company, behind the default route.
-  lab.ip(h2.netns, ['addr add 10.32.7.7/32 dev lo']);
-  lab.ip(h1.netns, [`route add default via ${h2.address}`]);
-  const serve = ['socat', 'TCP-LISTEN:22,bind=10.32.7.7,fork', 'PIPE'];
-  lab.start(h2.netns, serve, { label: 'server' });
-  const call = () => lab.exec(h1.netns, ['bash', '-c', 'echo > /dev/tcp/10.32.7.7/22']);
-  await waitFor('server', DEADLINE_MS, async () => (await call()).code === 0);
-  const session = ['bash', '-c', 'exec 3<>/dev/tcp/10.32.7.7/22; sleep 1000'];
-  lab.start(h1.netns, session, { label: 'session' });
-  await waitFor('session', DEADLINE_MS, async () => {
-    return (await lab.exec(h1.netns, ['ss', '-Htn', 'dst', '10.32.7.7'])).stdout !== '';
-  });
-  await start(h1);
-  await waitFor('decision', DEADLINE_MS, async () => {
-    return (await h1.weaveOk('status')).includes('10.32.7.7 is in use on the underlay');
-  });
-  assert.equal((await call()).code, 0);
-  // Whoever asks for one gets it.
-  assert.match(await h1.weaveOk('expose'), /^10\.32\.0\.1$/m);
-});
+e2e(
+  'a host does not take an overlay address that would break an existing underlay connection',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2);
+    const [h1, h2] = hosts as [Host, Host];
+    prepare(hosts);
+    // Simulate an SSH session with a corporate network that is behind the default route.
+    lab.ip(h2.netns, ['addr add 10.32.7.7/32 dev lo']);
+    lab.ip(h1.netns, [`route add default via ${h2.address}`]);
+    const serve = ['socat', 'TCP-LISTEN:22,bind=10.32.7.7,fork', 'PIPE'];
+    lab.start(h2.netns, serve, { label: 'server' });
+    const call = () => lab.exec(h1.netns, ['bash', '-c', 'echo > /dev/tcp/10.32.7.7/22']);
+    await waitFor('server', DEADLINE_MS, async () => (await call()).code === 0);
+    const session = ['bash', '-c', 'exec 3<>/dev/tcp/10.32.7.7/22; sleep 1000'];
+    lab.start(h1.netns, session, { label: 'session' });
+    await waitFor('session', DEADLINE_MS, async () => {
+      return (await lab.exec(h1.netns, ['ss', '-Htn', 'dst', '10.32.7.7'])).stdout !== '';
+    });
+    await start(h1);
+    await waitFor('decision', DEADLINE_MS, async () => {
+      return (await h1.weaveOk('status')).includes('10.32.7.7 is in use on the underlay');
+    });
+    assert.equal((await call()).code, 0);
+    // An explicit `weave expose` overrides the check.
+    assert.match(await h1.weaveOk('expose'), /^10\.32\.0\.1$/m);
+  },
+);
 
-e2e('--no-expose takes away what the host got by itself before', [], async (lab) => {
+e2e('--no-expose removes an overlay address that was assigned automatically', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 1);
   const [host] = hosts as [Host];
   prepare(hosts);
@@ -175,5 +183,5 @@ e2e('--no-expose takes away what the host got by itself before', [], async (lab)
   await waitFor('end of the address', DEADLINE_MS, async () => {
     return (await lab.exec(host.netns, show)).stdout === '';
   });
-  assert.equal(readFileSync(hostsFile(host), 'utf8'), ORIGINAL);
+  assert.equal(readFileSync(hostsFile(host), 'utf8'), INITIAL_HOSTS_FILE);
 });

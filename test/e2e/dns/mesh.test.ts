@@ -1,9 +1,9 @@
 /**
- * Names through the life of a mesh: how fast they spread and go, restarts, a host without IPv6,
- * other domains and addresses, a router without names between two that have them.
+ * Tests DNS across a mesh: record propagation and expiry, restarts, IPv4-only hosts, custom domains
+ * and listen addresses, and relaying through a router with DNS disabled.
  *
  *   h1 198.51.100.1 ──┐
- *   h2 … h5 ──────────┴── switch          each host asks itself on loopback
+ *   h2 … h5 ──────────┴── switch          each host queries its own server on loopback
  *
  * @tools dig
  */
@@ -18,15 +18,18 @@ import { FINE_INTERVAL_MS, underLoad, waitFor } from '../../support/wait.js';
 
 const TOOLS = ['dig'];
 const SPREAD_MS = 1_000;
-/** For the slowest machine; what is promised is 10 s for a killed host's names. */
+/**
+ * Generous timeout for slow machines. The documented limit for removing a killed host's records is
+ * 10 s.
+ */
 const WAIT_MS = 60_000;
 const NO_UPSTREAM = ['--resolv-conf=', '--dns-listen-address=0.0.0.0:53'];
 
 const ask = (lab: Lab, host: Host, ...words: string[]): Promise<string[]> =>
   digShort(lab, host.netns, '127.0.0.1', ...words);
 
-/** Until the host answers for the name with exactly these. */
-function becomes(
+/** Waits until the name resolves to exactly these addresses on the host. */
+function waitForAddresses(
   lab: Lab,
   host: Host,
   name: string,
@@ -39,7 +42,7 @@ function becomes(
 }
 
 e2e(
-  'five hosts: names within a second, those of a killed host gone in time',
+  'DNS records reach five hosts within a second, and expire when their host is killed',
   TOOLS,
   async (lab, t) => {
     const { hosts } = switchedHosts(lab, 5);
@@ -50,34 +53,37 @@ e2e(
       await host.weaveOk('dns-add', `10.1.0.${index + 1}`, '-h', name);
       const startedMs = performance.now();
       await Promise.all(
-        hosts.map((other) => becomes(lab, other, name, [`10.1.0.${index + 1}`], WAIT_MS)),
+        hosts.map((other) => waitForAddresses(lab, other, name, [`10.1.0.${index + 1}`], WAIT_MS)),
       );
       tookMs.push(performance.now() - startedMs);
     }
-    // The middle one of five: a stall of the machine is not the mesh's.
-    const middleMs = tookMs.sort((a, b) => a - b)[2] as number;
-    assert.ok(middleMs < underLoad(SPREAD_MS), tookMs.join(' '));
+    // Use the median, so that a single stall of the test machine does not fail the test.
+    const medianMs = tookMs.sort((a, b) => a - b)[2] as number;
+    assert.ok(medianMs < underLoad(SPREAD_MS), tookMs.join(' '));
     const [h1, ...rest] = hosts as [Host, ...Host[]];
     await h1.stopRouter('SIGKILL');
     const killedMs = performance.now();
-    await Promise.all(rest.map((host) => becomes(lab, host, 'n0.weave.local', [], WAIT_MS)));
+    await Promise.all(
+      rest.map((host) => waitForAddresses(lab, host, 'n0.weave.local', [], WAIT_MS)),
+    );
     t.diagnostic(
       `names of a killed host were gone after ${Math.round(performance.now() - killedMs)} ms`,
     );
     assert.deepEqual(await ask(lab, rest[0] as Host, 'n1.weave.local'), ['10.1.0.2']);
-    // It comes back with what it was told, also by hand, and all hear of it (smoke 255).
+    // Weave Net 2 smoke test 255: a restarted router republishes its records, including manually
+    // added ones.
     const peers = [(rest[0] as Host).address];
     await h1.startRouter({ peers, password: PASSWORD, args: NO_UPSTREAM });
     assert.deepEqual(await ask(lab, h1, 'n0.weave.local'), ['10.1.0.1']);
     await Promise.all(
-      rest.map((host) => becomes(lab, host, 'n0.weave.local', ['10.1.0.1'], 20_000)),
+      rest.map((host) => waitForAddresses(lab, host, 'n0.weave.local', ['10.1.0.1'], 20_000)),
     );
-    await becomes(lab, h1, 'n4.weave.local', ['10.1.0.5'], 20_000);
+    await waitForAddresses(lab, h1, 'n4.weave.local', ['10.1.0.5'], 20_000);
   },
 );
 
 e2e(
-  'a restart keeps names of what is there and forgets those of what is not',
+  'a router restart keeps the DNS records of existing workloads and drops those of deleted ones',
   TOOLS,
   async (lab) => {
     const { hosts } = switchedHosts(lab, 1);
@@ -93,53 +99,57 @@ e2e(
     const names = ['stays', 'second', 'host', 'goes'].map((name) => ask(lab, h1, name));
     assert.deepEqual(await Promise.all(names), [['10.40.0.1'], ['10.40.0.1'], ['10.40.0.254'], []]);
     await h1.weaveOk('detach', '10.40.0.1/16', stays.netns);
-    await becomes(lab, h1, 'stays', [], 5_000);
+    await waitForAddresses(lab, h1, 'stays', [], 5_000);
   },
 );
 
-e2e('domain, TTL and listen address are choices; a host without IPv6 works', TOOLS, async (lab) => {
-  const { hosts } = switchedHosts(lab, 2, { underlay: '4' });
-  const [h1, h2] = hosts as [Host, Host];
-  for (const key of ['all', 'default', 'lo']) {
-    lab.sysctl(h1.netns, `net/ipv6/conf/${key}/disable_ipv6`, '1');
-  }
-  const domain = ['--dns-domain', 'foo.bar', '--dns-ttl', '30', ...NO_UPSTREAM];
-  await h1.startRouter({ args: [...domain, '--dns-listen-address', ':53'] });
-  const listen = ['--dns-listen-address', `${h2.address}:53`];
-  await h2.startRouter({ args: [...domain, ...listen], peers: [h1.address] });
-  await h1.waitEstablished(h2);
-  await h1.weaveOk('dns-add', '10.1.0.1', 'fd00::1', '-h', 'one.foo.bar');
-  const foreign = await h1.weave('dns-add', '10.1.0.1', '-h', 'one.weave.local');
-  assert.match(
-    foreign.stderr,
-    /is outside this network's DNS domain, foo\.bar\.?; nothing was added/,
-  );
-  await waitFor('name on the other host', SPREAD_MS, async () => {
-    return (await digShort(lab, h2.netns, h2.address, 'one.foo.bar')).length === 1;
-  });
-  assert.deepEqual(await digShort(lab, h1.netns, h2.address, 'one.foo.bar', 'AAAA'), ['fd00::1']);
-  const { answers } = await dig(lab, h1.netns, '127.0.0.1', 'one.foo.bar');
-  assert.deepEqual(answers, ['one.foo.bar. 30 IN A 10.1.0.1']);
-  assert.equal((await dig(lab, h1.netns, '127.0.0.1', 'one.weave.local')).status, 'SERVFAIL');
-  await assert.rejects(dig(lab, h2.netns, '127.0.0.1', 'one.foo.bar'));
-  assert.equal(await h2.weaveOk('dns-args'), `--dns=${h2.address} --dns-search=foo.bar.`);
-  const page = await h2.weaveOk('status');
-  assert.match(page, / {2}Service: dns\n {9}Domain: foo\.bar\.\n {7}Upstream: none\n/);
-  // smoke 205: without the name service its parts do not exist
-  await h2.stopRouter();
-  await h2.startRouter({ args: ['--no-dns'], peers: [h1.address] });
-  await assert.rejects(dig(lab, h2.netns, h2.address, 'one.foo.bar'));
-  assert.equal(await h2.weaveOk('dns-args'), '');
-  assert.equal((await h2.weave('status', 'dns')).code, 4);
-  assert.doesNotMatch(await h2.weaveOk('status'), /dns/);
-  const occupied = await h2.weave('dns-lookup', 'one');
-  assert.deepEqual(
-    [occupied.code, occupied.stderr],
-    [4, 'DNS is disabled on this router (--no-dns)\n'],
-  );
-});
+e2e(
+  'the DNS domain, TTL and listen address are configurable, and DNS works with IPv6 disabled',
+  TOOLS,
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2, { underlay: '4' });
+    const [h1, h2] = hosts as [Host, Host];
+    for (const key of ['all', 'default', 'lo']) {
+      lab.sysctl(h1.netns, `net/ipv6/conf/${key}/disable_ipv6`, '1');
+    }
+    const domain = ['--dns-domain', 'foo.bar', '--dns-ttl', '30', ...NO_UPSTREAM];
+    await h1.startRouter({ args: [...domain, '--dns-listen-address', ':53'] });
+    const listen = ['--dns-listen-address', `${h2.address}:53`];
+    await h2.startRouter({ args: [...domain, ...listen], peers: [h1.address] });
+    await h1.waitEstablished(h2);
+    await h1.weaveOk('dns-add', '10.1.0.1', 'fd00::1', '-h', 'one.foo.bar');
+    const foreign = await h1.weave('dns-add', '10.1.0.1', '-h', 'one.weave.local');
+    assert.match(
+      foreign.stderr,
+      /is outside this network's DNS domain, foo\.bar\.?; nothing was added/,
+    );
+    await waitFor('name on the other host', SPREAD_MS, async () => {
+      return (await digShort(lab, h2.netns, h2.address, 'one.foo.bar')).length === 1;
+    });
+    assert.deepEqual(await digShort(lab, h1.netns, h2.address, 'one.foo.bar', 'AAAA'), ['fd00::1']);
+    const { answers } = await dig(lab, h1.netns, '127.0.0.1', 'one.foo.bar');
+    assert.deepEqual(answers, ['one.foo.bar. 30 IN A 10.1.0.1']);
+    assert.equal((await dig(lab, h1.netns, '127.0.0.1', 'one.weave.local')).status, 'SERVFAIL');
+    await assert.rejects(dig(lab, h2.netns, '127.0.0.1', 'one.foo.bar'));
+    assert.equal(await h2.weaveOk('dns-args'), `--dns=${h2.address} --dns-search=foo.bar.`);
+    const page = await h2.weaveOk('status');
+    assert.match(page, / {2}Service: dns\n {9}Domain: foo\.bar\.\n {7}Upstream: none\n/);
+    // Weave Net 2 smoke test 205: --no-dns disables the server, its status section and its commands.
+    await h2.stopRouter();
+    await h2.startRouter({ args: ['--no-dns'], peers: [h1.address] });
+    await assert.rejects(dig(lab, h2.netns, h2.address, 'one.foo.bar'));
+    assert.equal(await h2.weaveOk('dns-args'), '');
+    assert.equal((await h2.weave('status', 'dns')).code, 4);
+    assert.doesNotMatch(await h2.weaveOk('status'), /dns/);
+    const occupied = await h2.weave('dns-lookup', 'one');
+    assert.deepEqual(
+      [occupied.code, occupied.stderr],
+      [4, 'DNS is disabled on this router (--no-dns)\n'],
+    );
+  },
+);
 
-e2e('a router without names passes on those of others', TOOLS, async (lab) => {
+e2e('a router with --no-dns relays the DNS records of other peers', TOOLS, async (lab) => {
   const { hosts } = switchedHosts(lab, 3);
   const [h1, h2, h3] = hosts as [Host, Host, Host];
   h1.block(h3);
@@ -151,7 +161,7 @@ e2e('a router without names passes on those of others', TOOLS, async (lab) => {
   await h2.waitEstablished(h3);
   await attachOneEach([h1, h3]);
   await h1.weaveOk('dns-add', '10.1.0.1', 'fd00::1', '-h', 'far.weave.local');
-  await becomes(lab, h3, 'far.weave.local', ['10.1.0.1'], 5_000);
+  await waitForAddresses(lab, h3, 'far.weave.local', ['10.1.0.1'], 5_000);
   await waitFor('IPv6 address', 5_000, async () => {
     return (await ask(lab, h3, 'far.weave.local', 'AAAA')).length === 1;
   });

@@ -1,7 +1,8 @@
 /**
- * Three services of one compose file on two hosts, each with an engine of its own.
+ * Runs three services from one Compose file on two hosts, each with its own Docker daemon.
  *
  *   web, db ── dockerd ── [h1] router ══ [h2] router ── dockerd ── job
+ *
  *
  * @tools docker docker-compose iptables
  */
@@ -16,11 +17,14 @@ import { waitFor } from '../../support/wait.js';
 
 const SOON_MS = 20_000;
 const SERVICES = ['web', 'db', 'job'];
-/** Every container is in this group, and answers a ping to it if told so. */
+/** The all-hosts multicast group. Containers reply to pings to it if the sysctl below is set. */
 const GROUP = '224.0.0.1';
 const ANSWERS = { 'net.ipv4.icmp_echo_ignore_broadcasts': '0' };
 
-/** As in docs/docker.md; the name server is told in the file, as no daemon.json does here. */
+/**
+ * Builds the Compose file from docs/docker.md. It sets the DNS server itself, because the test has
+ * no daemon.json.
+ */
 const composeFile = (dns: string): string =>
   JSON.stringify({
     version: '3.7',
@@ -40,7 +44,7 @@ const composeFile = (dns: string): string =>
   });
 
 e2e(
-  'services of a compose file find each other across hosts',
+  'Compose services reach each other by name across hosts',
   ['docker-compose'],
   async (lab, t) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];

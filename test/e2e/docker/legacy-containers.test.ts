@@ -1,8 +1,9 @@
 /**
- * Containers that the API proxy of Weave Net 2 made: a program that stands before theirs waits for
- * an interface, at each start. And the original's router, which Docker would start again.
+ * Tests containers created by the Weave Net 2 API proxy, whose entrypoint wrapper waits for the
+ * overlay interface on every start. Also tests the warning about a leftover Weave Net 2 router
+ * container that Docker would restart.
  *
- *   /w/w ── waits ── ethwe <── attached by the router of this version
+ *   /w/w ── waits for ── ethwe <── attached by the v3 router
  *
  * @tools docker iptables
  */
@@ -24,7 +25,7 @@ exec "$@"
 `;
 
 e2e(
-  'containers of the former API proxy start, now and whenever they start again',
+  'containers created by the Weave Net 2 API proxy are attached every time they start',
   ['tar'],
   async (lab, t) => {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
@@ -39,7 +40,7 @@ e2e(
       await start('any');
       await start('fixed', '-e', 'WEAVE_CIDR=10.2.1.4/24');
       await start('apart', '-e', 'WEAVE_CIDR=none');
-      // The image has no such program, so the container only exists.
+      // The image lacks this entrypoint, so the container is created but never started.
       const restarts = ['--restart=always', '--entrypoint', '/home/weave/weaver'];
       await docker.ok('create', '--net=none', '--name', 'weave', ...restarts, IMAGE, '--port');
       await host.startRouter({
@@ -67,7 +68,8 @@ e2e(
       await waitFor('end of the warning', SOON_MS, async () => {
         return !(await host.weaveOk('status')).includes('docker rm -f weave');
       });
-      // The same look at the engine's containers would attach those that wait.
+      // The poll that cleared the warning also attaches waiting containers, but must skip the
+      // detached one.
       await delay(2_000);
       assert.doesNotMatch(await docker.exec('any', 'ip', 'link'), /ethwe/);
       await docker.ok('restart', '--time=0', 'any');

@@ -1,8 +1,9 @@
 /**
- * The router as a plugin that the engine manages, in a swarm of one and of two nodes. Its files are
- * those of the container image, without the folders of this machine.
+ * Runs the router as a Docker managed plugin in a swarm. The plugin uses the files of the container
+ * image, and none of the test machine's directories.
  *
  *   c1, c2 (--net=spread) ── dockerd ── plugin with the router, in the host's network
+ *
  *
  * @tools docker iptables
  */
@@ -20,7 +21,7 @@ import { waitFor } from '../../support/wait.js';
 const SOURCES = join(projectRoot, 'deploy/docker-plugin');
 const PLUGIN = 'weave-managed';
 const START_MS = 20_000;
-/** What a container has of its own. */
+/** Directories that the container runtime provides, which are not mounted from the image. */
 const OWN_FOLDERS = ['proc', 'sys', 'dev', 'tmp', 'run', 'var', 'host'];
 
 interface Config {
@@ -33,8 +34,10 @@ interface Config {
 }
 
 /**
- * @param image the large folders of the plugin; an engine would take half a minute to pack them.
- * @param own folders and sockets that take the place of those of this machine.
+ * Builds the plugin directory for `docker plugin create`.
+ * @param image The image's root directory. It is bind-mounted, because Docker would take 30 s to
+ *   pack it.
+ * @param own Replacement mount sources, keyed by destination.
  */
 function buildPlugin(folder: string, image: string, own: Readonly<Record<string, string>>): void {
   mkdirSync(join(folder, 'rootfs'));
@@ -59,7 +62,7 @@ async function enablePlugin(host: Host, docker: DockerHost, image: string): Prom
     mkdirSync(path);
     return path;
   }) as [string, string, string];
-  // Peers are named after it.
+  // Peer names are derived from the machine ID.
   writeFileSync(join(settings, 'machine-id'), host.label.padEnd(32, '0'));
   buildPlugin(folder, image, {
     '/host/var/lib': state,
@@ -68,7 +71,7 @@ async function enablePlugin(host: Host, docker: DockerHost, image: string): Prom
   });
   await docker.ok('plugin', 'create', PLUGIN, folder);
   await docker.ok('plugin', 'set', PLUGIN, 'WEAVE_MULTICAST=1', 'IPALLOC_RANGE=10.36.0.0/16');
-  // Engines give a plugin twelve seconds to open its socket, which a busy machine exceeds.
+  // Retry, because a busy machine can exceed Docker's 12 s limit for a plugin to open its socket.
   await waitFor('start of the plugin', START_MS, async () => {
     return (await docker.docker('plugin', 'enable', PLUGIN)).code === 0;
   });
@@ -82,7 +85,7 @@ const createNetwork = (docker: DockerHost): Promise<string> => {
 const reaches = async (docker: DockerHost, from: string, to: string): Promise<boolean> =>
   / 0% packet loss/.test(await docker.exec(from, 'ping', '-c', '1', '-w', '5', to));
 
-/** Containers of one node that the swarm does not manage. */
+/** Checks connectivity between two standalone containers on one node. */
 async function checkContainers(docker: DockerHost): Promise<void> {
   await docker.run('c1', '--net=spread');
   await docker.run('c2', '--net=spread');
@@ -94,7 +97,7 @@ async function checkContainers(docker: DockerHost): Promise<void> {
 }
 
 e2e(
-  'a plugin that Docker manages connects containers and services of a swarm',
+  'the Docker managed plugin connects swarm services and standalone containers',
   ['tar'],
   async (lab, t) => {
     const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
@@ -120,7 +123,7 @@ e2e(
         ['web', `node.id!=${nodes}`],
         ['db', `node.id==${nodes}`],
       ] as const) {
-        // Engines give virtual addresses only to services on networks of their own driver.
+        // Docker supports virtual IPs only on its own overlay driver, so use DNS round-robin.
         const mode = ['--endpoint-mode=dnsrr', '--network=spread'];
         const options = ['--detach', '--no-resolve-image', ...mode, '--name', name];
         const command = [IMAGE, 'sleep', '1000'];

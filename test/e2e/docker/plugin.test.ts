@@ -1,8 +1,9 @@
 /**
- * The Docker network plugin with a real engine: addresses, names and routes of containers, and what
- * they keep when they, the engine or the router start anew.
+ * Tests the Docker network plugin with a real daemon: container addresses, names and routes, and
+ * their persistence when the container, daemon or router restarts.
  *
  *   c1, c2, … (--net=weave) ── [h1] router <── plugin ── dockerd
+ *
  *
  * @tools docker iptables
  */
@@ -17,7 +18,10 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
-/** Leaves subnets for further networks: a container cannot be on two that overlap. */
+/**
+ * The default subnet leaves room for other networks, because a container cannot join two that
+ * overlap.
+ */
 const RANGE = [
   ...['--ipalloc-range', '10.36.0.0/16', '--ipalloc-default-subnet', '10.36.0.0/21'],
   '--resolv-conf=',
@@ -52,7 +56,10 @@ const waitForNetwork = (docker: DockerHost): Promise<true> =>
     return (await docker.docker('network', 'inspect', 'weave')).code === 0;
   });
 
-/** @param address empty: none. */
+/**
+ * Waits until the name resolves to the address. An empty address waits for the record to be
+ * removed.
+ */
 const waitForName = (host: Host, name: string, address: string): Promise<true> =>
   waitFor(`${name} at ${address}`, SOON_MS, async () => {
     const { body } = await host.api('GET', '/status/dns');
@@ -64,7 +71,7 @@ const reaches = async (docker: DockerHost, from: string, to: string): Promise<bo
   / 0% packet loss/.test(await docker.exec(from, 'ping', '-c', '1', '-w', '5', to));
 
 pluginTest(
-  'containers get addresses, names and routes by --net=weave',
+  'containers started with --net=weave get an address, DNS names and routes',
   async ({ host, docker }) => {
     await docker.run('c1', '--net=weave');
     await docker.run('c2', '--net=weave', '--net-alias=shop', '--hostname=web');
@@ -81,7 +88,8 @@ pluginTest(
     assert.match(names, new RegExp(`^shop +${ipv6} `, 'm'));
     assert.match(await host.weaveOk('status'), /Service: plugin \(legacy\)\n +DriverName: weave\n/);
 
-    // An own network, without multicast and with a fixed address, connected while it runs.
+    // Connect a running container, with a static address, to a user-defined network without
+    // multicast.
     const create = ['network', 'create', '--driver=weavemesh', '--ipam-driver=weavemesh'];
     const narrow = '--opt=com.docker.network.driver.mtu=1200';
     await docker.ok(...create, '--subnet=10.36.8.0/24', narrow, 'own');
@@ -98,7 +106,7 @@ pluginTest(
     await waitForName(host, 'till', '');
     assert.ok(await reaches(docker, 'c1', second), 'the other network stays');
 
-    // A subnet for which Docker would choose addresses that another host may have.
+    // Docker's built-in IPAM could pick an address that is in use on another host.
     await docker.ok('network', 'create', '--driver=weavemesh', '--subnet=10.36.9.0/24', 'foreign');
     await docker.run('c4', '--net=foreign', '--ip=10.36.9.7');
     assert.ok((await ownedOn(host)).has('10.36.9.7'), 'claimed from the allocator');
@@ -106,7 +114,7 @@ pluginTest(
     const wrong = await docker.docker(...create, '--opt=works.weave.multicast=perhaps', 'wrong');
     assert.match(wrong.stderr, /unrecognized value "perhaps" for option works\.weave\.multicast/);
 
-    // As for a release: the former one steps aside, and its successor takes the name.
+    // DNS records follow container renames, as in a blue-green deployment.
     await docker.ok('rename', 'c2', 'old');
     await waitForName(host, 'old', second);
     await waitForName(host, 'c2', '');
@@ -124,55 +132,59 @@ pluginTest(
   },
 );
 
-pluginTest('restarts in any order leave addresses and names', async ({ host, docker, args }) => {
-  await docker.run('c1', '--net=weave');
-  await docker.run('c2', '--net=weave');
-  const addresses = { c1: await docker.addressOf('c1'), c2: await docker.addressOf('c2') };
-  const check = async (when: string): Promise<void> => {
-    for (const [name, address] of Object.entries(addresses)) {
-      assert.equal(await docker.addressOf(name), address, `${name} ${when}`);
-      await waitForName(host, name, address);
-    }
-    assert.ok(await reaches(docker, 'c1', addresses.c2), when);
-    assert.equal((await ownedOn(host)).size, 2, when);
-  };
-  await check('at first');
-  await docker.ok('restart', '-t', '0', 'c1');
-  await check('after the restart of one');
-  // In another order; and a new one in between takes neither address.
-  await docker.ok('stop', '-t', '0', 'c2', 'c1');
-  await docker.run('c3', '--net=weave');
-  assert.equal(await docker.addressOf('c3'), '10.36.0.3');
-  await docker.ok('rm', '-f', 'c3');
-  await docker.ok('start', 'c1', 'c2');
-  await check('after a stop of both');
+pluginTest(
+  'containers keep their addresses and names when the container, router or Docker daemon restarts',
+  async ({ host, docker, args }) => {
+    await docker.run('c1', '--net=weave');
+    await docker.run('c2', '--net=weave');
+    const addresses = { c1: await docker.addressOf('c1'), c2: await docker.addressOf('c2') };
+    const check = async (when: string): Promise<void> => {
+      for (const [name, address] of Object.entries(addresses)) {
+        assert.equal(await docker.addressOf(name), address, `${name} ${when}`);
+        await waitForName(host, name, address);
+      }
+      assert.ok(await reaches(docker, 'c1', addresses.c2), when);
+      assert.equal((await ownedOn(host)).size, 2, when);
+    };
+    await check('at first');
+    await docker.ok('restart', '-t', '0', 'c1');
+    await check('after the restart of one');
+    // Start the containers in a different order. A container created in between must not take either
+    // address.
+    await docker.ok('stop', '-t', '0', 'c2', 'c1');
+    await docker.run('c3', '--net=weave');
+    assert.equal(await docker.addressOf('c3'), '10.36.0.3');
+    await docker.ok('rm', '-f', 'c3');
+    await docker.ok('start', 'c1', 'c2');
+    await check('after a stop of both');
 
-  await host.stopRouter('SIGKILL');
-  await host.startRouter({ args });
-  await check('after the router');
-  await docker.ok('restart', '-t', '0', 'c2');
-  await check('after router and container');
+    await host.stopRouter('SIGKILL');
+    await host.startRouter({ args });
+    await check('after the router');
+    await docker.ok('restart', '-t', '0', 'c2');
+    await check('after router and container');
 
-  await docker.stop();
-  await docker.start();
-  await check('after the engine');
-  await docker.ok('restart', '-t', '0', 'c1');
-  await check('after engine and container');
+    await docker.stop();
+    await docker.start();
+    await check('after the engine');
+    await docker.ok('restart', '-t', '0', 'c1');
+    await check('after engine and container');
 
-  // The engine finds no plugin meanwhile, and cannot give the address back.
-  await docker.ok('stop', '-t', '0', 'c1');
-  await host.stopRouter();
-  await host.startRouter({ args });
-  await docker.ok('start', 'c1');
-  await check('after a restart of the router while it was stopped');
+    // Restart the router while the container is stopped.
+    await docker.ok('stop', '-t', '0', 'c1');
+    await host.stopRouter();
+    await host.startRouter({ args });
+    await docker.ok('start', 'c1');
+    await check('after a restart of the router while it was stopped');
 
-  // All that the router made on this host goes with it.
-  await host.weaveOk('reset');
-  assert.doesNotMatch(await docker.ok('network', 'ls'), /weave/);
-});
+    // `weave reset` also removes the Docker network that the router created.
+    await host.weaveOk('reset');
+    assert.doesNotMatch(await docker.ok('network', 'ls'), /weave/);
+  },
+);
 
 e2e(
-  'containers of a host that joins others get new addresses',
+  'containers with conflicting addresses are renumbered when their host joins another network',
   ['nsenter', 'tar', 'unshare'],
   async (lab, t) => {
     const [host, other] = switchedHosts(lab, 2).hosts as [Host, Host];

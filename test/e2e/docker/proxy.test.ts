@@ -1,7 +1,8 @@
 /**
- * The Docker API proxy in front of a real engine, with the engine's own client and a library.
+ * Tests the Docker API proxy in front of a real daemon, using the Docker CLI and the Python SDK.
  *
  *   docker, python3-docker ── proxy ── dockerd ── plugin ── [h1] router
+ *
  *
  * @tools docker iptables
  */
@@ -16,7 +17,7 @@ import { waitFor } from '../../support/wait.js';
 
 const SOON_MS = 20_000;
 
-/** Prints nothing but "ok"; every call goes through the proxy. */
+/** Python script that exercises the proxy through the Docker SDK, and prints "ok" on success. */
 const PYTHON = `
 import docker, io, sys, tarfile
 client = docker.DockerClient(base_url=sys.argv[1], timeout=300)
@@ -56,7 +57,7 @@ print('ok')
 `;
 
 e2e(
-  'the proxy puts containers on the overlay before their program runs',
+  'the Docker API proxy attaches containers to the overlay before their entrypoint runs',
   ['tar'],
   async (lab, t) => {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
@@ -89,14 +90,15 @@ e2e(
         assert.deepEqual(await addressesIn(), ['10.36.0.1/21']);
         assert.deepEqual(await addressesIn('-e', 'WEAVE_CIDR=10.2.1.4/24'), ['10.2.1.4/24']);
         assert.deepEqual(await addressesIn('-e', 'WEAVE_CIDR=none'), []);
-        // As `docker system prune` does, which many run every night.
+        // Many hosts run `docker system prune` nightly, which deletes unused networks.
         await docker.ok('network', 'prune', '--force');
         assert.equal((await addressesIn()).length, 1, 'the network is made again');
         await docker.ok('network', 'prune', '--force');
         await waitFor('network weave again', SOON_MS, async () => {
           return (await docker.docker('run', '--rm', '--net=weave', IMAGE, 'true')).code === 0;
         });
-        // By which programs announce themselves to others: that on Docker's bridge is on every host.
+        // `hostname -i` must return the overlay address, because applications advertise it to their
+        // peers.
         const announced = await client('run', '--rm', '--name=own', IMAGE, 'hostname', '-i');
         assert.match(announced.stdout, /^10\.36\.0\.\d+\n$/);
         const wrong = await client('run', '--rm', '-e', 'WEAVE_CIDR=10.2.1.4', IMAGE, 'true');

@@ -1,21 +1,23 @@
 /**
- * The examples of README.md and docs/, typed on hosts as a reader would. One test for each section
- * that has blocks like this one:
+ * Runs the examples in README.md and docs/ on test hosts. There is one test for each section that
+ * contains a block like this:
  *
  *   ```console
- *   host1# weave attach web          a command, typed by root on that host
- *   10.32.0.2                        a line of what it prints
- *   …                                any lines, and within a line any text
+ *   host1# weave attach web          a command, run as root on that host
+ *   10.32.0.2                        a line of expected output
+ *   …                                matches any lines, or any text within a line
  *   ```
  *
- * Numbers, MAC addresses and tokens differ each time, so any matches any. A token in a command
- * stands for the one that was printed last. Comments before a block prepare it:
+ * Numbers, MAC addresses and tokens vary between runs, so they are normalised before comparison. A
+ * token in a command is replaced by the most recently printed token. HTML comments before a block
+ * control its setup:
  *
- *   <!-- hosts: joined -->           the network runs already; otherwise the hosts are fresh
- *   <!-- host1# COMMAND -->          typed, but not shown
+ *   <!-- hosts: joined -->           the hosts have already joined a network (default: fresh hosts)
+ *   <!-- host1# COMMAND -->          a command that is run but not shown to the reader
  *   <!-- exit 1 -->                  the last command of the block fails
  *
- * Commands that can't run on such hosts are in blocks of `sh`, and tested by the files below.
+ * Commands that cannot run on these hosts are in `sh` blocks, and are covered by the tests listed
+ * in TESTED_ELSEWHERE.
  *
  * @tools busybox dig docker iperf3 iptables socat tcpdump
  */
@@ -31,7 +33,7 @@ import { WholeHost } from '../../support/lab/whole-host.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
-/** By the beginnings of sections. */
+/** The test file that covers each section's `sh` blocks, keyed by section title prefix. */
 const TESTED_ELSEWHERE = {
   'README.md, Packages': 'e2e/router/debian-package',
   'docs/docker.md, Swarm': 'e2e/docker/managed-plugin',
@@ -46,7 +48,7 @@ const TESTED_ELSEWHERE = {
 
 const TOKEN = /weave-[\w-]{54}/g;
 const SAMPLE_TOKEN = `weave-${'x'.repeat(54)}`;
-/** These ask only. What others have just done takes a moment to get around. */
+/** Read-only commands, which are retried while earlier changes propagate. */
 const REPEATABLE = new RegExp(
   '^(weave (status|ps|dns-lookup|ping|trace|doctor|report|ipam)' +
     '|(ip netns exec \\S+ )?(ping|nc)|docker run --rm|weave allow(?= $)) ',
@@ -60,7 +62,7 @@ interface Step {
   code: number;
 }
 
-/** A token is for one host. */
+/** Returns the steps that form a network of `count` hosts. Each host needs its own join token. */
 const joining = (count: number): Step[] =>
   Array.from({ length: count }, (_, index) => [
     { host: 'host1', command: index === 0 ? 'weave launch' : 'weave join-token' },
@@ -70,8 +72,8 @@ const joining = (count: number): Step[] =>
     .filter((_, at) => at !== 1)
     .map((step) => ({ ...step, output: [], code: 0 }));
 
-/** @returns the section's steps, those of comments included. */
-function stepsOf(section: string): Step[] {
+/** Parses a section into steps, including the hidden steps in HTML comments. */
+function parseSteps(section: string): Step[] {
   const steps: Step[] = [];
   const add = (text: string): void => {
     for (const line of text.replaceAll('\\\n', ' ').trimEnd().split('\n')) {
@@ -102,7 +104,7 @@ const sections = ['README.md', ...files.map((name) => `docs/${name}`)].flatMap((
   return parts.map((text) => ({ title: `${file}, ${/^## (.*)/.exec(text)?.[1] ?? 'top'}`, text }));
 });
 
-test('commands that do not run here are tested elsewhere', () => {
+test('every documentation section with an sh block is mapped to an existing test file', () => {
   const known = Object.keys(TESTED_ELSEWHERE);
   const needed = sections
     .filter(({ text }) => /^ *```sh$/m.test(text))
@@ -111,11 +113,11 @@ test('commands that do not run here are tested elsewhere', () => {
   for (const name of Object.values(TESTED_ELSEWHERE)) {
     assert.ok(existsSync(join(projectRoot, `test/${name}.test.ts`)), name);
   }
-  // Those in lists would not be found.
+  // Reject indented console blocks, because the parser would skip them.
   for (const { title, text } of sections) assert.doesNotMatch(text, /^ +```console/m, title);
 });
 
-const fold = (line: string): string =>
+const normalise = (line: string): string =>
   line
     .replaceAll(TOKEN, 'TOKEN')
     .replaceAll(/([\da-f]{2}:){5}[\da-f]{2}/g, 'MAC')
@@ -123,14 +125,17 @@ const fold = (line: string): string =>
     .replaceAll(/\s+/g, ' ')
     .trim();
 
-/** Empty lines do not count. */
-const linesOf = (text: string): string[] => text.split('\n').map(fold).filter(Boolean);
+/** Splits text into normalised lines, dropping empty ones. */
+const linesOf = (text: string): string[] => text.split('\n').map(normalise).filter(Boolean);
 
-/** @param wanted lines of the document; without any, all output will do. */
-function isAsPrinted(output: string, wanted: readonly string[]): boolean {
+/**
+ * Returns whether the output matches the documented lines. Any output matches if none are
+ * documented.
+ */
+function matchesDocumentedOutput(output: string, wanted: readonly string[]): boolean {
   const patterns = wanted.map((line) => {
     if (line === '…') return '(.*\n)*';
-    return `${fold(line)
+    return `${normalise(line)
       .replaceAll(/[^\w\s…]/g, '\\$&')
       .replaceAll('…', '.*')}\n`;
   });
@@ -139,7 +144,7 @@ function isAsPrinted(output: string, wanted: readonly string[]): boolean {
 }
 
 for (const { title, text } of sections) {
-  const steps = stepsOf(text);
+  const steps = parseSteps(text);
   if (!text.includes('\n```console\n')) continue;
   e2e(title, [], async (lab, t) => {
     const hasDocker = steps.some(({ command }) => /\bdocker /.test(command));
@@ -163,7 +168,10 @@ for (const { title, text } of sections) {
         token = result.output.match(TOKEN)?.at(-1) ?? token;
         const shown = `${host}# ${typed}\n${result.output}\n`;
         assert.equal(result.code, code, shown);
-        assert.ok(isAsPrinted(result.output, output), `${shown}is not\n${output.join('\n')}`);
+        assert.ok(
+          matchesDocumentedOutput(result.output, output),
+          `${shown}is not\n${output.join('\n')}`,
+        );
         return shown;
       };
       const isRepeatable = REPEATABLE.test(`${command} `);

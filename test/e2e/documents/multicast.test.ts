@@ -1,8 +1,4 @@
-/**
- * Programs of docs/multicast.md, each started as written there: one listens, another sends.
- *
- * @tools gstreamer iperf
- */
+/** Runs the sender and listener commands from docs/multicast.md as they are written there. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,34 +8,38 @@ import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;
-/** 239.1.2.3 in /proc/net/igmp. */
+/** The group 239.1.2.3 as it appears in /proc/net/igmp. */
 const MEMBERSHIP = '030201EF';
 const document = readFileSync(join(projectRoot, 'docs/multicast.md'), 'utf8');
 
-/** What the listener prints once it has received something. */
+/** The output that each program's listener prints once it has received data. */
 const PROGRAMS = {
   iperf: / \d+\/ *\d+ \(/,
   'gst-launch-1.0': /JpegDec.*src: caps = video/,
 } as const;
 
 for (const [program, received] of Object.entries(PROGRAMS)) {
-  e2e(`${program} on another host gets what is sent to its group`, [program], async (lab) => {
-    const { hosts } = switchedHosts(lab, 2);
-    await startMesh(hosts, { password: PASSWORD });
-    const [sender, listener] = await attachOneEach(hosts);
-    assert.ok(sender !== undefined && listener !== undefined);
-    const blocks = [...document.matchAll(/^```sh\n(.*?)^```$/gms)].map(([, text = '']) => text);
-    const lines = blocks.find((text) => text.startsWith(`${program} `))?.replaceAll('\\\n', '');
-    const [listen = '', send = ''] = lines?.split('\n') ?? [];
-    const options = program === 'iperf' ? '' : ' -v';
-    const argv = (command: string): string[] => ['sh', '-c', `exec ${command}`];
-    const output = lab.start(listener.netns, argv(listen + options), { label: 'listener' });
-    await waitFor('a membership', LIMIT_MS, async () => {
-      const { stdout } = await lab.exec(listener.netns, ['cat', '/proc/net/igmp']);
-      return stdout.includes(MEMBERSHIP);
-    });
-    lab.start(sender.netns, argv(send), { label: 'sender' });
-    const hasReceived = (): boolean => received.test(readFileSync(output.logPath, 'utf8'));
-    await waitFor('what was sent', LIMIT_MS, hasReceived);
-  });
+  e2e(
+    `${program} receives multicast traffic from a sender on another host`,
+    [program],
+    async (lab) => {
+      const { hosts } = switchedHosts(lab, 2);
+      await startMesh(hosts, { password: PASSWORD });
+      const [sender, listener] = await attachOneEach(hosts);
+      assert.ok(sender !== undefined && listener !== undefined);
+      const blocks = [...document.matchAll(/^```sh\n(.*?)^```$/gms)].map(([, text = '']) => text);
+      const lines = blocks.find((text) => text.startsWith(`${program} `))?.replaceAll('\\\n', '');
+      const [listen = '', send = ''] = lines?.split('\n') ?? [];
+      const options = program === 'iperf' ? '' : ' -v';
+      const argv = (command: string): string[] => ['sh', '-c', `exec ${command}`];
+      const output = lab.start(listener.netns, argv(listen + options), { label: 'listener' });
+      await waitFor('a membership', LIMIT_MS, async () => {
+        const { stdout } = await lab.exec(listener.netns, ['cat', '/proc/net/igmp']);
+        return stdout.includes(MEMBERSHIP);
+      });
+      lab.start(sender.netns, argv(send), { label: 'sender' });
+      const hasReceived = (): boolean => received.test(readFileSync(output.logPath, 'utf8'));
+      await waitFor('what was sent', LIMIT_MS, hasReceived);
+    },
+  );
 }

@@ -1,4 +1,7 @@
-/** Workloads attached to a real bridge: traffic, repetition, roll-back, refusals, listing. */
+/**
+ * Tests attaching workloads to a real bridge: connectivity, idempotence, rollback, validation and
+ * listing.
+ */
 import assert from 'node:assert/strict';
 import childProcess, { type ChildProcess, spawn } from 'node:child_process';
 import { mkdir, mkdtemp, rm, symlink, writeFile } from 'node:fs/promises';
@@ -16,7 +19,7 @@ const PLAIN = { multicastRoute: true };
 
 const ready = (t: TestContext): boolean => requireNetns(t) && requireTool(t, 'nft');
 
-/** A process whose network namespace is the given one. */
+/** Starts a process in the given network namespace. */
 async function processIn(t: TestContext, netns: string): Promise<ChildProcess> {
   const child = spawn('ip', ['netns', 'exec', netns, 'sh', '-c', 'echo; exec sleep 60'], {
     stdio: ['ignore', 'pipe', 'ignore'],
@@ -26,7 +29,7 @@ async function processIn(t: TestContext, netns: string): Promise<ChildProcess> {
   return child;
 }
 
-test('two attached workloads reach each other, and look as documented', async (t) => {
+test('attached workloads reach each other and have the documented MTU, routes and sysctls', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -44,7 +47,7 @@ test('two attached workloads reach each other, and look as documented', async (t
   assert.equal((await sysctl('ipv6/conf/ethwe/accept_ra')).trim(), '0');
 });
 
-test('a bridge inside a workload finds its own ports', async (t) => {
+test('a bridge inside a workload learns MAC addresses on the correct ports', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [outer, inner] = [await rig.addNetns('outer'), await rig.addNetns('inner')];
@@ -61,13 +64,13 @@ test('a bridge inside a workload finds its own ports', async (t) => {
   ];
   for (const command of commands) await run('ip', ...command.split(' '));
   const mac = JSON.parse(await run('ip', '-n', inner, '-j', 'link', 'show', 'eth0'))[0].address;
-  // The search for an address that nobody has goes to all ports.
+  // The ARP request for an unused address is flooded to all ports.
   assert.equal(await rig.pings(inner, '10.2.1.9'), false);
   const entry = await run('bridge', '-n', outer, 'fdb', 'get', mac, 'br', 'br0');
   assert.match(entry, /dev port/);
 });
 
-test('to attach and detach starts no program', async (t) => {
+test('attach and detach spawn no child processes', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
@@ -83,12 +86,12 @@ test('to attach and detach starts no program', async (t) => {
   await network.weaveAttach.detach(a, ['10.2.1.1/24']);
   await network.weaveAttach.detach(a, []);
   assert.equal(started.mock.callCount(), 0);
-  // Rules of the host are laid by `nft`.
+  // Check that the mock works: host rules are applied by spawning `nft`.
   await network.expose('10.2.1.9/24', { masquerade: true });
   assert.ok(started.mock.callCount() > 0);
 });
 
-test('a new address is announced to the neighbours, also if its port comes up late', async (t) => {
+test('attach sends a gratuitous ARP for a new address, even if the port comes up late', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -101,7 +104,7 @@ test('a new address is announced to the neighbours, also if its port comes up la
   await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
   assert.match(await rig.rules(a), /arp saddr ip 10\.2\.1\.2 counter packets [1-9]/);
 
-  // A dormant port is like one whose carrier a busy kernel hasn't acted on yet.
+  // A dormant port simulates a busy kernel that has not yet processed the carrier change.
   const port = [...(await rig.ip('link', 'show')).matchAll(/(\w+)@if/g)].at(-1)?.[1] ?? '';
   await rig.ip('link', 'set', port, 'mode', 'dormant', 'state', 'dormant');
   await rig.inside(a, 'nft', 'add rule arp seen in arp saddr ip 10.2.1.3 counter');
@@ -112,7 +115,7 @@ test('a new address is announced to the neighbours, also if its port comes up la
   assert.match(await rig.rules(a), /arp saddr ip 10\.2\.1\.3 counter packets [1-9]/);
 });
 
-test('attach is repeatable, and adds addresses and networks later', async (t) => {
+test('attach is idempotent, and can add addresses and subnets to an attached workload', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
@@ -125,11 +128,11 @@ test('attach is repeatable, and adds addresses and networks later', async (t) =>
   assert.deepEqual(await rig.addresses(a, 'ethwe'), ['10.2.1.1/24', '10.3.1.1/24', '10.4.1.1/32']);
   assert.equal(await run('ip', '-n', a, 'link', 'show', 'ethwe'), before);
   assert.doesNotMatch(await run('ip', '-n', a, 'route'), /224\.0\.0\.0/);
-  // Addresses are compared without their prefix, and what is there is reported.
+  // Addresses are compared without their prefix length, and the existing CIDR is returned.
   assert.deepEqual(await network.weaveAttach.attach(a, ['10.2.1.1/16'], none), ['10.2.1.1/24']);
 });
 
-test('bad addresses and targets change nothing', async (t) => {
+test('attach rejects invalid addresses and targets without changing any interface', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
@@ -160,12 +163,12 @@ test('bad addresses and targets change nothing', async (t) => {
   assert.equal(await rig.ip('link', 'show'), ports);
 });
 
-test('a failure half-way is rolled back', async (t) => {
+test('an attach that fails partway through is rolled back', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
-  // A chain of the same name and another type makes our rules fail after the pair was made.
+  // A conflicting chain makes the nftables step fail after the veth pair has been created.
   await rig.inside(a, 'nft', 'add table ip weave');
   await rig.inside(a, 'nft', 'add map ip weave keep { type ipv4_addr : verdict ; }');
   const hook = 'type filter hook output priority 0 ;';
@@ -179,7 +182,7 @@ test('a failure half-way is rolled back', async (t) => {
   await assert.rejects(rig.addresses(a, 'ethwe'), /does not exist/);
   await rig.inside(a, 'nft', 'flush ruleset');
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
-  // Now with an interface that exists: the new address goes again, the old one stays.
+  // On an existing interface, rollback removes only the new address.
   await rig.inside(a, 'nft', 'flush ruleset');
   await rig.inside(a, 'nft', 'add table ip weave');
   await rig.inside(a, 'nft', `add chain ip weave input-ethwe { ${hook} }`);
@@ -190,12 +193,12 @@ test('a failure half-way is rolled back', async (t) => {
   assert.deepEqual(await rig.addresses(a, 'ethwe'), ['10.2.1.1/24']);
 });
 
-test('an interface that is not ours is left alone', async (t) => {
+test('attach and detach do not touch an interface that Weave Net did not create', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   const network = await rig.up();
-  // Once a pair that leads elsewhere, once something that is no pair at all.
+  // Test both a veth whose peer is not on the bridge and a TUN device.
   const pair = ['elsewhere', 'type', 'veth', 'peer', 'name', 'ethwe', 'netns', b];
   await rig.ip('link', 'add', ...pair);
   await run('ip', '-n', a, 'tuntap', 'add', 'dev', 'ethwe', 'mode', 'tun');
@@ -211,8 +214,11 @@ test('an interface that is not ours is left alone', async (t) => {
   await run('ip', '-n', a, 'link', 'show', 'ethwe');
 });
 
-/** Does so many steps on the host, and then no more: also nothing of a roll-back. */
-function mortal(modules: HostModules, steps: { left: number }): HostModules {
+/**
+ * Simulates a crash by failing every host operation, including rollback, once `steps.left` is used
+ * up.
+ */
+function crashAfterSteps(modules: HostModules, steps: { left: number }): HostModules {
   const limited = <T extends object>(tool: T): T =>
     new Proxy(tool, {
       get: (target, name) => {
@@ -227,11 +233,11 @@ function mortal(modules: HostModules, steps: { left: number }): HostModules {
   return { ...modules, ip: limited(ip), nft: limited(nft), sysctl: limited(sysctl) };
 }
 
-test('wherever a router was killed during an attach, the next one completes it', async (t) => {
+test('repeating an attach completes it, whichever step the router was killed at', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up();
-  const looks = async (netns: string): Promise<string> => {
+  const snapshot = async (netns: string): Promise<string> => {
     const all = [await run('ip', '-n', netns, '-4', 'addr'), await run('ip', '-n', netns, 'route')];
     return [...all, await rig.rules(netns)].join('').replace(/ethwe@if\d+/g, 'ethwe');
   };
@@ -240,7 +246,7 @@ test('wherever a router was killed during an attach, the next one completes it',
   for (let count = 0; isKilled; count++) {
     const netns = await rig.addNetns(`a${count}`);
     const steps = { left: Number.POSITIVE_INFINITY };
-    const dying = rig.network({}, [], (modules) => mortal(modules, steps));
+    const dying = rig.network({}, [], (modules) => crashAfterSteps(modules, steps));
     await dying.setUpBridge();
     steps.left = count;
     isKilled = await dying.weaveAttach.attach(netns, ['10.2.1.1/24'], PLAIN).then(
@@ -249,15 +255,15 @@ test('wherever a router was killed during an attach, the next one completes it',
     );
     if ((await network.weaveAttach.identify(netns)).isHalfAttached) halfAttached += 1;
     await network.weaveAttach.attach(netns, ['10.2.1.1/24'], PLAIN);
-    if (whole === '') whole = await looks(netns);
-    assert.equal(await looks(netns), whole, `after ${count} steps`);
+    if (whole === '') whole = await snapshot(netns);
+    assert.equal(await snapshot(netns), whole, `after ${count} steps`);
     await network.weaveAttach.detach(netns, []);
   }
   assert.match(whole, /10\.2\.1\.1\/24.*224\.0\.0\.0\/4/s);
   assert.ok(halfAttached > 2);
 });
 
-test('so does the next ADD of a pod, also if another program has changed its alias', async (t) => {
+test('a repeated CNI ADD completes a half-attached pod, even if its port alias has changed', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
@@ -276,7 +282,7 @@ test('so does the next ADD of a pod, also if another program has changed its ali
   assert.doesNotMatch(await rig.ip('link', 'show'), /vethwepl/);
 });
 
-test('detach removes what is named, and the interface with the last address', async (t) => {
+test('detach removes the given addresses, and deletes the interface when none remain', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
@@ -287,7 +293,7 @@ test('detach removes what is named, and the interface with the last address', as
     network.weaveAttach.detach(a, ['10.2.1.1/16']),
     hasCode('address-not-attached'),
   );
-  // The first address of a network goes; the kernel would take the second along.
+  // By default, the kernel deletes secondary addresses along with the subnet's primary address.
   assert.deepEqual(await network.weaveAttach.detach(a, ['10.2.1.1/24']), ['10.2.1.1/24']);
   assert.deepEqual(await rig.addresses(a, 'ethwe'), ['10.3.1.1/24', '10.2.1.2/24']);
   assert.deepEqual(await network.weaveAttach.detach(a, ['10.2.1.2/24']), ['10.2.1.2/24']);
@@ -298,7 +304,7 @@ test('detach removes what is named, and the interface with the last address', as
   assert.doesNotMatch(await rig.ip('link', 'show'), /vethwepl/);
 });
 
-test('targets by path, odd names, links and process id mean the same namespace', async (t) => {
+test('attach resolves a path, symlink or PID to the same network namespace', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
@@ -321,7 +327,7 @@ test('targets by path, odd names, links and process id mean the same namespace',
   await assert.rejects(wrong, hasCode('netns-invalid'));
 });
 
-test('namespaces whose names start alike do not collide, and parallel calls queue up', async (t) => {
+test('concurrent attach calls are serialised, and similar namespace names do not collide', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up();
@@ -342,7 +348,7 @@ test('namespaces whose names start alike do not collide, and parallel calls queu
   assert.deepEqual(await network.attachments(), []);
 });
 
-test('multicast is taken from the own networks only', async (t) => {
+test('a workload accepts multicast only from its own subnets', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b, c] = await Promise.all(['a', 'b', 'c'].map((label) => rig.addNetns(label)));
@@ -359,7 +365,7 @@ test('multicast is taken from the own networks only', async (t) => {
   assert.match(await rig.rules(c as string), /iifname "ethwe" counter packets [1-9].* drop/);
 });
 
-test('a container is found through the engine, and its death is told', async (t) => {
+test('attach finds a container through the engine API, and fails if the container has exited', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');

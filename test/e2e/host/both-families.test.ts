@@ -1,8 +1,9 @@
 /**
- * Workloads with addresses of both families: they ping, resolve and serve over either.
+ * Tests ping, DNS and HTTP between dual-stack workloads over IPv4 and IPv6.
  *
  *   web ── [h1] ─┐
  *   app ── [h2] ─┴── switch
+ *
  *
  * @tools dig
  */
@@ -28,12 +29,12 @@ const ASK = (family: number): string[] => [
   `require('http').get({ host: 'web.weave.local', port: 8080, family: ${family}, timeout: 1000 },
     (answer) => answer.pipe(process.stdout))`,
 ];
-const twinOf = (address: string): string => {
+const deriveIpv6 = (address: string): string => {
   const [a = 0, b = 0, c = 0, d = 0] = address.split('.').map(Number);
   return `fd00:1:2::${(a * 256 + b).toString(16)}:${(c * 256 + d).toString(16)}`;
 };
 
-/** Both hosts forward IPv6, and workloads get their name server. */
+/** Starts two hosts that act as gateway and DNS server for their workloads. */
 async function start(lab: Lab): Promise<[Host, Host]> {
   const { hosts } = switchedHosts(lab, 2);
   for (const host of hosts) host.givesGateway = true;
@@ -46,54 +47,62 @@ async function resolves(workload: Workload, ...words: string[]): Promise<string>
   return stdout.trim();
 }
 
-e2e('workloads of two hosts ping, resolve and serve over both families', ['dig'], async (lab) => {
-  const [h1, h2] = await start(lab);
-  const web = await Workload.join(h1, 'web', '--name', 'web');
-  const app = await Workload.join(h2, 'app', '--name', 'app');
-  const [v4, v6] = [web.address, twinOf(web.address)];
-  for (const address of [v4, v6]) {
-    assert.equal((await app.ping(address)).received, 3, address);
-    // Without a name server of their own, they were given that of their host.
-    await waitFor(`name of ${address}`, SOON_MS, async () => {
-      return (await resolves(app, '-x', address)) === 'web.weave.local.';
-    });
-  }
-  assert.equal(await resolves(app, 'web.weave.local'), v4);
-  assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), v6);
-  lab.start(web.netns, LISTEN('::'), { label: 'http' });
-  for (const family of [4, 6]) {
-    await waitFor(`the server over IPv${family}`, SOON_MS, async () => {
-      return (await app.exec(ASK(family))).stdout === 'hello';
-    });
-  }
-  assert.match(await h1.weaveOk('ps', web.netns), new RegExp(` ${v4}/12 ${v6}/108\n$`));
-  assert.equal(await h1.weaveOk('detach', web.netns), `${v4}\n`);
-  assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), '');
-});
+e2e(
+  'dual-stack workloads on two hosts can use ping, DNS and HTTP over both IPv4 and IPv6',
+  ['dig'],
+  async (lab) => {
+    const [h1, h2] = await start(lab);
+    const web = await Workload.join(h1, 'web', '--name', 'web');
+    const app = await Workload.join(h2, 'app', '--name', 'app');
+    const [v4, v6] = [web.address, deriveIpv6(web.address)];
+    for (const address of [v4, v6]) {
+      assert.equal((await app.ping(address)).received, 3, address);
+      // Workloads without a configured DNS server use the one on their host.
+      await waitFor(`name of ${address}`, SOON_MS, async () => {
+        return (await resolves(app, '-x', address)) === 'web.weave.local.';
+      });
+    }
+    assert.equal(await resolves(app, 'web.weave.local'), v4);
+    assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), v6);
+    lab.start(web.netns, LISTEN('::'), { label: 'http' });
+    for (const family of [4, 6]) {
+      await waitFor(`the server over IPv${family}`, SOON_MS, async () => {
+        return (await app.exec(ASK(family))).stdout === 'hello';
+      });
+    }
+    assert.match(await h1.weaveOk('ps', web.netns), new RegExp(` ${v4}/12 ${v6}/108\n$`));
+    assert.equal(await h1.weaveOk('detach', web.netns), `${v4}\n`);
+    assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), '');
+  },
+);
 
-e2e('a workload with IPv6 alone has a name server, and keeps its address', ['dig'], async (lab) => {
-  const [h1, h2] = await start(lab);
-  const web = await Workload.join(h1, 'web', 'net:fd00:1:2::a20:0/108', '--name', 'web');
-  const app = await Workload.join(h2, 'app', '--name', 'app');
-  assert.match(web.address, /^fd00:1:2::a2\d:/);
-  assert.equal((await web.exec(['ip', '-4', 'addr', 'show', 'dev', 'ethwe'])).stdout, '');
-  assert.equal((await app.ping(web.address)).received, 3);
-  await waitFor('the name of the other workload', SOON_MS, async () => {
-    return (await resolves(web, 'app.weave.local', 'AAAA')) === twinOf(app.address);
-  });
-  assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), web.address);
-  assert.equal(await resolves(app, 'web.weave.local'), '');
-  await h1.stopRouter();
-  await h1.startRouter({ args: ARGS, peers: [h2.address] });
-  const again = ['attach', 'net:fd00:1:2::a20:0/108', web.netns];
-  assert.equal(await h1.weaveOk(...again), `${web.address}\n`);
-  // The IPv4 address that it stands for is its own, too.
-  const ipv4 = await h1.weaveOk('attach', web.netns);
-  assert.equal(twinOf(ipv4.trim()), web.address);
-  assert.equal(await h1.weaveOk('detach', web.cidr, web.netns), ipv4);
-});
+e2e(
+  'an IPv6-only workload can use DNS, and keeps its address across a router restart',
+  ['dig'],
+  async (lab) => {
+    const [h1, h2] = await start(lab);
+    const web = await Workload.join(h1, 'web', 'net:fd00:1:2::a20:0/108', '--name', 'web');
+    const app = await Workload.join(h2, 'app', '--name', 'app');
+    assert.match(web.address, /^fd00:1:2::a2\d:/);
+    assert.equal((await web.exec(['ip', '-4', 'addr', 'show', 'dev', 'ethwe'])).stdout, '');
+    assert.equal((await app.ping(web.address)).received, 3);
+    await waitFor('the name of the other workload', SOON_MS, async () => {
+      return (await resolves(web, 'app.weave.local', 'AAAA')) === deriveIpv6(app.address);
+    });
+    assert.equal(await resolves(app, 'web.weave.local', 'AAAA'), web.address);
+    assert.equal(await resolves(app, 'web.weave.local'), '');
+    await h1.stopRouter();
+    await h1.startRouter({ args: ARGS, peers: [h2.address] });
+    const again = ['attach', 'net:fd00:1:2::a20:0/108', web.netns];
+    assert.equal(await h1.weaveOk(...again), `${web.address}\n`);
+    // The workload also owns the IPv4 address from which its IPv6 address is derived.
+    const ipv4 = await h1.weaveOk('attach', web.netns);
+    assert.equal(deriveIpv6(ipv4.trim()), web.address);
+    assert.equal(await h1.weaveOk('detach', web.cidr, web.netns), ipv4);
+  },
+);
 
-e2e('hosts with other prefixes are named', [], async (lab) => {
+e2e('weave status warns about a host with a different IPv6 prefix', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 2);
   const [h1, h2] = hosts as [Host, Host];
   await h1.startRouter({ args: ARGS });

@@ -1,7 +1,7 @@
 /**
- * Packets between workloads pass the packet filter, also on a host where this process finds no
- * programs or files for modules. In user-mode Linux, since the module may be a part of this
- * machine's kernel or in use.
+ * Tests that bridged traffic passes through netfilter, even if the router has no access to modprobe
+ * or the module files. Runs in User-Mode Linux, because br_netfilter may be built in or in use on
+ * the test machine.
  *
  * @tools user-mode-linux
  */
@@ -52,7 +52,7 @@ unshare --mount sh -ec 'mount --bind /bin/false $(command -v kmod)
 echo "after: $(setting)"
 `;
 
-test('the kernel loads br_netfilter, and the bridge keeps its option', async (t) => {
+test('br_netfilter is loaded without modprobe, and nf_call_iptables is restored when disabled', async (t) => {
   const uml = requireUserModeLinux(t);
   if (uml === null || !requireTool(t, 'kmod')) return;
   const said = (await uml.run(script(uml.modules), TIMEOUT_MS)).replaceAll('\r', '');

@@ -1,8 +1,4 @@
-/**
- * The bridge itself: creation, adoption of what Weave Net 2 left, the TAP port, repair, reset.
- *
- * @tools tcpdump
- */
+/** Tests the bridge: creation, adoption from Weave Net 2, the TAP port, repair and reset. */
 import assert from 'node:assert/strict';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
@@ -28,8 +24,8 @@ const ready = (t: TestContext): boolean =>
 const linkOf = async (rig: HostRig, name: string): Promise<string> =>
   rig.ip('-d', '-o', 'link', 'show', 'dev', name);
 
-/** What a host of Weave Net 2 with bridge type "bridge" looks like. */
-async function addOriginal(rig: HostRig): Promise<void> {
+/** Creates the interfaces of a Weave Net 2 host with bridge type "bridge". */
+async function addLegacyBridge(rig: HostRig): Promise<void> {
   await rig.ip('link', 'add', 'weave', 'address', '82:00:00:00:00:07', 'type', 'bridge');
   const pair = ['vethwe-bridge', 'type', 'veth', 'peer', 'name', 'vethwe-pcap'];
   await rig.ip('link', 'add', ...pair);
@@ -39,7 +35,7 @@ async function addOriginal(rig: HostRig): Promise<void> {
   await rig.ip('link', 'set', 'weave', 'mtu', '65535', 'up');
 }
 
-test('a new bridge has the documented shape', async (t) => {
+test('a new bridge has the documented MAC address, MTU and options', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const modules = createHostModules(
@@ -85,7 +81,10 @@ test('the TAP device becomes a port, and the bridge keeps its MTU and MAC', asyn
   assert.equal(faults.length, 1);
 });
 
-/** Sum of the 16-bit words of pseudo header and UDP datagram; 0xffff if the checksum is right. */
+/**
+ * Returns the one's complement sum of the UDP pseudo-header and datagram, which is 0xffff for a
+ * valid checksum.
+ */
 function udpSum(frame: DataView, frameBytes: number): number {
   const ip = 14;
   const udpBytes = frame.getUint16(ip + 24);
@@ -97,7 +96,7 @@ function udpSum(frame: DataView, frameBytes: number): number {
   return sum;
 }
 
-test('frames reach the TAP with checksums, and an open TAP means a running router', async (t) => {
+test('frames reach the TAP device with valid checksums, and an open TAP blocks a second router', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
@@ -123,7 +122,7 @@ test('frames reach the TAP with checksums, and an open TAP means a running route
   assert.equal(udpSum(memory.view, frameBytes), 0xffff);
 });
 
-test('traffic waits for rules only where there are none of an earlier run', async (t) => {
+test('bridge setup reports whether the nftables rules of a previous run are still installed', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const first = rig.network();
@@ -136,7 +135,7 @@ test('traffic waits for rules only where there are none of an earlier run', asyn
   assert.equal(await rig.network().setUpBridge(), false);
 });
 
-test('a bridge that others set down is brought up again', async (t) => {
+test('the bridge is brought back up after another program sets it down', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up();
@@ -148,7 +147,7 @@ test('a bridge that others set down is brought up again', async (t) => {
   assert.equal(await network.reconcile(), false);
 });
 
-test('options of the bridge that cut workloads off do not last', async (t) => {
+test('STP and the multicast querier are disabled again after being enabled on the bridge', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up();
@@ -158,7 +157,7 @@ test('options of the bridge that cut workloads off do not last', async (t) => {
   assert.equal(await network.reconcile(), false);
 });
 
-test('a pod that others took off the bridge is put back with its rules', async (t) => {
+test("a pod's port that was removed from the bridge is restored with its rules", async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -183,33 +182,34 @@ test('a pod that others took off the bridge is put back with its rules', async (
   );
 });
 
-test('a bridge that others made keeps its address when ports come and go', async (t) => {
+test('a pre-existing bridge keeps its MAC address when a port is added', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   await rig.ip('link', 'add', 'weave', 'type', 'bridge');
   await rig.up();
   assert.match(await linkOf(rig, 'weave'), new RegExp(PEER_MAC));
-  // A lower address would become that of the bridge.
+  // By default, a bridge takes the lowest MAC address among its ports.
   await rig.ip('link', 'add', 'low', 'address', '02:00:00:00:00:01', 'type', 'veth');
   await rig.ip('link', 'set', 'low', 'master', 'weave', 'up');
   assert.match(await linkOf(rig, 'weave'), new RegExp(PEER_MAC));
 });
 
-test('what Weave Net 2 left is adopted: bridge, name, workloads, but not its capture pair', async (t) => {
+test('the router adopts a Weave Net 2 bridge and its workloads, and deletes the pcap veth pair', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
-  // Its pair has the same two index numbers as the workload's, and leads to another host.
-  const [twin, twinHost] = [await rig.addNetns('0'), await rig.addNetns('1')];
-  const twinPair = ['index', '5', 'type', 'veth', 'peer', 'name', 'ethwe', 'index', '2'];
-  await run('ip', '-n', twinHost, 'link', 'add', 'twin', ...twinPair, 'netns', twin);
+  // Create a decoy veth pair in other namespaces, with the same interface indexes as the workload's
+  // pair.
+  const [decoy, decoyHost] = [await rig.addNetns('0'), await rig.addNetns('1')];
+  const decoyPair = ['index', '5', 'type', 'veth', 'peer', 'name', 'ethwe', 'index', '2'];
+  await run('ip', '-n', decoyHost, 'link', 'add', 'twin', ...decoyPair, 'netns', decoy);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
-  await addOriginal(rig);
+  await addLegacyBridge(rig);
   await rig.ip('link', 'add', 'vethwepl4711', 'type', 'veth', 'peer', 'name', 'ethwe', 'netns', a);
   await rig.ip('link', 'set', 'vethwepl4711', 'mtu', '65535', 'master', 'weave', 'up');
   await run('ip', '-n', a, 'link', 'set', 'ethwe', 'mtu', '65535', 'up');
   await run('ip', '-n', a, 'addr', 'add', '10.2.1.1/24', 'dev', 'ethwe');
   await rig.ip('addr', 'add', '10.2.1.100/24', 'dev', 'weave');
-  // Exposed by Weave Net 2, to which this host had gone back.
+  // The exposure store is empty, as if the host was rolled back to Weave Net 2 and exposed there.
   const network = await rig.up({ exposureStore: memoryStore([]) });
   await assert.rejects(linkOf(rig, 'vethwe-bridge'), /does not exist/);
   await assert.rejects(linkOf(rig, 'vethwe-pcap'), /does not exist/);
@@ -229,10 +229,10 @@ test('what Weave Net 2 left is adopted: bridge, name, workloads, but not its cap
   assert.deepEqual(await network.weaveAttach.detach(a, []), ['10.2.1.1/24', '10.2.1.3/24']);
 });
 
-test('a running router of either kind is not disturbed', async (t) => {
+test('bridge setup fails without changes while a Weave Net 2 router is running', async (t) => {
   if (!ready(t) || !requireTool(t, 'tcpdump')) return;
   const rig = await HostRig.create(t);
-  await addOriginal(rig);
+  await addLegacyBridge(rig);
   const capture: ChildProcess = spawn(
     'ip',
     ['netns', 'exec', rig.host, 'tcpdump', '-n', '-i', 'vethwe-pcap', '-w', '/dev/null'],
@@ -244,7 +244,7 @@ test('a running router of either kind is not disturbed', async (t) => {
   await linkOf(rig, 'vethwe-bridge');
 });
 
-test('an interface of another kind under the name of the bridge is refused', async (t) => {
+test("setup fails if a non-bridge interface already has the bridge's name", async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   await rig.ip('tuntap', 'add', 'dev', 'weave', 'mode', 'tun');
@@ -252,7 +252,7 @@ test('an interface of another kind under the name of the bridge is refused', asy
   assert.throws(() => rig.network({ mtu: 12 }), hasCode('config-invalid'));
 });
 
-test('a deleted bridge is made again with its workloads, addresses and rules', async (t) => {
+test('a deleted bridge is recreated with its workloads, addresses and rules', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -273,17 +273,17 @@ test('a deleted bridge is made again with its workloads, addresses and rules', a
   assert.equal(await network.reconcile(), false);
 });
 
-test('reset removes interfaces and rules here and in the workloads, twice without harm', async (t) => {
+test('reset removes interfaces and rules from the host and its workloads, and is idempotent', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
-  await addOriginal(rig);
+  await addLegacyBridge(rig);
   const network = await rig.up();
   await rig.ip('tuntap', 'add', 'dev', 'vethwe-tap', 'mode', 'tap');
   await network.attachTap();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   await network.expose('10.2.1.100/24', { masquerade: true });
-  // What a router of Weave Net 2 that was started meanwhile may have put there.
+  // Simulate a veth pair left by a Weave Net 2 router that ran in the meantime.
   await rig.ip('link', 'add', 'vethwe-bridge', 'type', 'veth', 'peer', 'name', 'vethwe-pcap');
   await network.tearDown();
   await network.tearDown();

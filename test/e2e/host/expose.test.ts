@@ -1,8 +1,4 @@
-/**
- * The host's own addresses on the overlay: reachability, masquerading, repair, memory.
- *
- * @tools iptables
- */
+/** Tests exposing the host on the overlay: reachability, masquerading, repair and persistence. */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
@@ -16,30 +12,30 @@ const EXPOSED = '10.2.1.100/24';
 
 const ready = (t: TestContext): boolean => requireNetns(t) && requireTool(t, 'nft');
 
-/** A network behind the host, with counters of who its packets come from. */
-async function addWorld(rig: HostRig): Promise<string> {
-  const world = await rig.addNetns('world');
-  await rig.ip('link', 'add', 'up0', 'type', 'veth', 'peer', 'name', 'eth0', 'netns', world);
+/** Adds an external network behind the host, which counts incoming packets by source address. */
+async function addExternalNetwork(rig: HostRig): Promise<string> {
+  const external = await rig.addNetns('world');
+  await rig.ip('link', 'add', 'up0', 'type', 'veth', 'peer', 'name', 'eth0', 'netns', external);
   await rig.ip('addr', 'add', '192.0.2.1/24', 'dev', 'up0');
   await rig.ip('link', 'set', 'up0', 'up');
-  await run('ip', '-n', world, 'addr', 'add', '192.0.2.2/24', 'dev', 'eth0');
-  await run('ip', '-n', world, 'link', 'set', 'eth0', 'up');
-  await run('ip', '-n', world, 'route', 'add', '10.2.1.0/24', 'via', '192.0.2.1');
+  await run('ip', '-n', external, 'addr', 'add', '192.0.2.2/24', 'dev', 'eth0');
+  await run('ip', '-n', external, 'link', 'set', 'eth0', 'up');
+  await run('ip', '-n', external, 'route', 'add', '10.2.1.0/24', 'via', '192.0.2.1');
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=1');
-  await rig.inside(world, 'nft', 'add table ip seen');
+  await rig.inside(external, 'nft', 'add table ip seen');
   await rig.inside(
-    world,
+    external,
     'nft',
     'add chain ip seen arrived { type filter hook input priority 0; }',
   );
   for (const source of ['192.0.2.1', '10.2.1.1']) {
-    await rig.inside(world, 'nft', `add rule ip seen arrived ip saddr ${source} counter`);
+    await rig.inside(external, 'nft', `add rule ip seen arrived ip saddr ${source} counter`);
   }
-  return world;
+  return external;
 }
 
-async function packetsFrom(rig: HostRig, world: string, source: string): Promise<number> {
-  const text = await rig.rules(world);
+async function packetsFrom(rig: HostRig, external: string, source: string): Promise<number> {
+  const text = await rig.rules(external);
   const match = new RegExp(`ip saddr ${source.replaceAll('.', '\\.')} counter packets (\\d+)`);
   return Number(match.exec(text)?.[1]);
 }
@@ -48,7 +44,7 @@ test('the host reaches workloads only while it is exposed', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
-  // New namespaces take it from the machine that the test runs on.
+  // New namespaces inherit ip_forward from the test machine.
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=0');
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
@@ -56,7 +52,7 @@ test('the host reaches workloads only while it is exposed', async (t) => {
   await network.expose(EXPOSED, { masquerade: true });
   await network.expose(EXPOSED, { masquerade: true });
   assert.equal(await rig.pings(rig.host, '10.2.1.1'), true);
-  // Hosts with such an address could not be reached any more.
+  // An underlay host with this address would be unreachable, unless it has a more specific route.
   assert.deepEqual(network.routes.overlayNetworkOf(parseIp('10.2.1.7')), parseCidr('10.2.1.0/24'));
   await rig.ip('route', 'add', '10.2.1.7', 'dev', 'lo');
   assert.equal(network.routes.overlayNetworkOf(parseIp('10.2.1.7')), null);
@@ -67,10 +63,10 @@ test('the host reaches workloads only while it is exposed', async (t) => {
   assert.doesNotMatch(await rig.rules(), /10\.2\.1|224\.0\.0\.0/);
 });
 
-test('VXLAN does not fill the table of connections', async (t) => {
+test('VXLAN traffic to neighbours bypasses conntrack', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
-  await addWorld(rig);
+  await addExternalNetwork(rig);
   const network = await rig.up();
   await rig.ip('link', 'add', 'vethwe-vxlan', 'type', 'veth', 'peer', 'name', 'other');
   await network.expose(EXPOSED, { masquerade: true });
@@ -85,7 +81,7 @@ test('VXLAN does not fill the table of connections', async (t) => {
   assert.equal(await tracked(6784), false);
 });
 
-test('an address that dhcpcd has given the bridge is not taken for an exposed one', async (t) => {
+test('a link-local address that dhcpcd added to the bridge is not treated as exposed', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up();
@@ -98,7 +94,7 @@ test('an address that dhcpcd has given the bridge is not taken for an exposed on
   );
 });
 
-test('several addresses of one network can be hidden singly', async (t) => {
+test('exposed addresses in the same subnet can be hidden individually', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up();
@@ -117,7 +113,7 @@ test('several addresses of one network can be hidden singly', async (t) => {
   );
 });
 
-test('workloads keep their address on their way to others through a service', async (t) => {
+test('traffic between workloads through a service IP keeps its source address', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -128,7 +124,7 @@ test('workloads keep their address on their way to others through a service', as
   await network.weaveAttach.attach(b, ['10.2.1.130/24'], PLAIN);
   await run('ip', '-n', a, 'route', 'add', '10.96.0.1', 'via', '10.2.1.100');
   await network.expose(EXPOSED, { masquerade: true });
-  // As kube-proxy does, if it was told another network of the pods or to masquerade everything.
+  // Simulate kube-proxy with a mismatched cluster CIDR or with --masquerade-all.
   const rules = [
     'add table ip kube',
     'add chain ip kube there { type nat hook prerouting priority -100; }',
@@ -144,23 +140,25 @@ test('workloads keep their address on their way to others through a service', as
   }
   await rig.pings(a, '10.96.0.1');
   assert.equal(await packetsFrom(rig, b, '10.2.1.1'), 0);
-  // A workload that calls itself needs another address, and may be on this host only.
+  // Destinations on this host are still masqueraded, because a workload may reach itself through
+  // the service.
   await network.keepSourcesTo(['10.2.1.0-10.2.1.255']);
   await rig.pings(a, '10.96.0.1');
   assert.equal(await packetsFrom(rig, b, '10.2.1.1'), 0);
   await network.keepSourcesTo(['10.2.1.0-10.2.1.127']);
   await rig.pings(a, '10.96.0.1');
   assert.ok((await packetsFrom(rig, b, '10.2.1.1')) > 0);
-  // One of another host that comes here for a service would get the answer from an unknown address.
+  // A client on another host must be masqueraded, or the reply would bypass this host's reverse
+  // NAT.
   const far = await rig.addNetns('far');
   await network.weaveAttach.attach(far, ['10.2.1.200/24'], PLAIN);
-  // Also right after it has asked the workload itself.
+  // The client is masqueraded even if it has just contacted the backend directly.
   await rig.pings(far, '10.2.1.130');
   const direct = await packetsFrom(rig, b, '10.2.1.200');
   await run('ip', '-n', far, 'route', 'add', '10.96.0.1', 'via', '10.2.1.100');
   assert.equal(await rig.pings(far, '10.96.0.1'), true);
   assert.equal(await packetsFrom(rig, b, '10.2.1.200'), direct);
-  // Without policies nobody looks at the source, and perhaps the bridge does not see to answers.
+  // Without network policies the source address does not matter, so no rule preserves it.
   const listing = ['nft', 'list', 'table', 'ip', 'weave'];
   assert.match(await rig.inside(rig.host, ...listing), /mark set/);
   const plain = await rig.up();
@@ -168,11 +166,11 @@ test('workloads keep their address on their way to others through a service', as
   assert.doesNotMatch(await rig.inside(rig.host, ...listing), /mark set/);
 });
 
-test('clients from outside keep their address on their way to workloads of this host', async (t) => {
+test('external clients keep their source address when connecting to local workloads', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
-  const world = await addWorld(rig);
+  const external = await addExternalNetwork(rig);
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   await run('ip', '-n', a, 'route', 'add', 'default', 'via', '10.2.1.100');
@@ -180,40 +178,40 @@ test('clients from outside keep their address on their way to workloads of this 
   await rig.inside(a, 'nft', 'add table ip seen');
   await rig.inside(a, 'nft', 'add chain ip seen arrived { type filter hook input priority 0; }');
   await rig.inside(a, 'nft', 'add rule ip seen arrived ip saddr 192.0.2.2 counter');
-  assert.equal(await rig.pings(world, '10.2.1.1'), true);
+  assert.equal(await rig.pings(external, '10.2.1.1'), true);
   assert.equal(await packetsFrom(rig, a, '192.0.2.2'), 0);
-  // Nobody else's range keeps it.
+  // Traffic to addresses outside this host's ranges is still masqueraded.
   await network.keepSourcesTo(['10.2.1.64-10.2.1.127']);
-  assert.equal(await rig.pings(world, '10.2.1.1'), true);
+  assert.equal(await rig.pings(external, '10.2.1.1'), true);
   assert.equal(await packetsFrom(rig, a, '192.0.2.2'), 0);
   await network.keepSourcesTo(['10.2.1.0-10.2.1.63']);
-  assert.equal(await rig.pings(world, '10.2.1.1'), true);
+  assert.equal(await rig.pings(external, '10.2.1.1'), true);
   assert.ok((await packetsFrom(rig, a, '192.0.2.2')) > 0);
-  // And what workloads begin comes from the host's address as before.
-  const replies = await packetsFrom(rig, world, '10.2.1.1');
+  // Outbound connections from workloads are still masqueraded.
+  const replies = await packetsFrom(rig, external, '10.2.1.1');
   assert.equal(await rig.pings(a, '192.0.2.2'), true);
-  assert.equal(await packetsFrom(rig, world, '10.2.1.1'), replies);
+  assert.equal(await packetsFrom(rig, external, '10.2.1.1'), replies);
 });
 
-/** Starts a server that says where it is. */
+/** Starts a TCP server that sends `text` to each client. */
 function serve(t: TestContext, netns: string, port: number, text: string): void {
   const program = `require('net').createServer((s) => s.end('${text}')).listen(${port})`;
   const server = spawn('ip', ['netns', 'exec', netns, process.execPath, '-e', program]);
   t.after(() => server.kill());
 }
 
-test('rules of the guide for Weave Net 2 export and import services', async (t) => {
+test('the iptables rules from the Weave Net 2 guide still export and import services', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables')) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
-  const world = await addWorld(rig);
-  // The world does not know the overlay.
-  await run('ip', '-n', world, 'route', 'del', '10.2.1.0/24');
+  const external = await addExternalNetwork(rig);
+  // The external network has no route to the overlay.
+  await run('ip', '-n', external, 'route', 'del', '10.2.1.0/24');
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   await network.expose(EXPOSED, { masquerade: true });
   serve(t, a, 4422, 'workload');
-  serve(t, world, 2211, 'world');
+  serve(t, external, 2211, 'world');
   const rule = 'iptables -w -t nat -A PREROUTING -p tcp';
   for (const text of [
     `${rule} -i up0 --dport 2211 -j DNAT --to-destination 10.2.1.1:4422`,
@@ -224,38 +222,38 @@ test('rules of the guide for Weave Net 2 export and import services', async (t) 
   const call = (netns: string, place: string): Promise<string> =>
     rig.inside(netns, 'bash', '-c', `cat < /dev/tcp/${place}`).catch(() => '');
   await waitFor('service of the workload', 5000, async () => {
-    return (await call(world, '192.0.2.1/2211')) === 'workload';
+    return (await call(external, '192.0.2.1/2211')) === 'workload';
   });
   await waitFor('service of the world', 5000, async () => {
     return (await call(a, '10.2.1.100/3322')) === 'world';
   });
 });
 
-test('masquerading hides workloads from the world; without it they are seen', async (t) => {
+test("outbound workload traffic uses the host's address only if masquerading is enabled", async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
-  const world = await addWorld(rig);
+  const external = await addExternalNetwork(rig);
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   await run('ip', '-n', a, 'route', 'add', 'default', 'via', '10.2.1.100');
   await network.expose(EXPOSED, { masquerade: true });
   assert.equal(await rig.pings(a, '192.0.2.2'), true);
-  assert.equal(await packetsFrom(rig, world, '10.2.1.1'), 0);
-  assert.ok((await packetsFrom(rig, world, '192.0.2.1')) > 0);
-  // The world reaches workloads through the host's route as well.
-  assert.equal(await rig.pings(world, '10.2.1.1'), true);
+  assert.equal(await packetsFrom(rig, external, '10.2.1.1'), 0);
+  assert.ok((await packetsFrom(rig, external, '192.0.2.1')) > 0);
+  // The external network can also reach workloads by routing through the host.
+  assert.equal(await rig.pings(external, '10.2.1.1'), true);
   await network.expose(EXPOSED, { masquerade: false });
   assert.equal(await rig.pings(a, '192.0.2.2'), true);
-  assert.ok((await packetsFrom(rig, world, '10.2.1.1')) > 0);
+  assert.ok((await packetsFrom(rig, external, '10.2.1.1')) > 0);
   assert.doesNotMatch(await rig.rules(), /masquerade/);
 });
 
-test('an exposed address with a longer prefix leaves traffic between workloads alone', async (t) => {
+test('exposing an address with a longer prefix does not masquerade traffic between workloads', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
-  await addWorld(rig);
+  await addExternalNetwork(rig);
   await rig.ip('route', 'add', 'default', 'via', '192.0.2.2');
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/16'], PLAIN);
@@ -268,7 +266,7 @@ test('an exposed address with a longer prefix leaves traffic between workloads a
   assert.ok((await packetsFrom(rig, b, '10.2.1.1')) > 0, 'each sees who the other is');
 });
 
-test('rules of others that masquerade all private networks hide no workload', async (t) => {
+test('a third-party masquerade rule for 10.0.0.0/8 does not affect traffic between workloads', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -289,7 +287,7 @@ test('rules of others that masquerade all private networks hide no workload', as
   assert.equal(await packetsFrom(rig, b, '10.2.1.1'), 4);
 });
 
-test('after a reboot, a host has the addresses again that it had, and only these', async (t) => {
+test('exposed addresses are restored after a reboot, and hidden ones are not', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const exposureStore = memoryStore(null);
@@ -298,7 +296,7 @@ test('after a reboot, a host has the addresses again that it had, and only these
   await first.expose('10.3.1.1/24', { masquerade: true, automatic: true });
   const records = first.exposures();
   const rules = await rig.rules();
-  // The next router is started beside a bridge, and after a reboot without one.
+  // Simulate a router restart, where the bridge still exists, and then a reboot, where it does not.
   for (const change of ['up', 'del']) {
     await rig.ip(
       'link',
@@ -319,12 +317,12 @@ test('after a reboot, a host has the addresses again that it had, and only these
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), ['10.3.1.1/24']);
 });
 
-test('an address waits while its network is that of a cable of this host', async (t) => {
+test('an exposed address is not restored while its subnet is in use on another interface', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const exposureStore = memoryStore(null);
   await (await rig.up({ exposureStore })).expose(EXPOSED, { masquerade: true });
-  // The host was moved to another site, where the network of the same name is real.
+  // Simulate moving the host to a site whose LAN uses the same subnet.
   await rig.ip('link', 'del', 'weave');
   await rig.ip('link', 'add', 'site', 'type', 'veth', 'peer', 'name', 'cable');
   await rig.ip('addr', 'add', '10.2.1.7/24', 'dev', 'site');
@@ -341,14 +339,14 @@ test('an address waits while its network is that of a cable of this host', async
   assert.doesNotMatch(rig.health.all.join(), /cannot restore an exposed address/);
 });
 
-test('an address that somebody else gave the bridge is left to them', async (t) => {
+test('an address that another program added to the bridge is neither adopted nor restored', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const exposureStore = memoryStore(null);
   const network = rig.network({ exposureStore });
-  // By the router that hands over to this one.
+  // The previous router exposes an address just before handing over.
   await (await rig.up({ exposureStore })).expose(EXPOSED, { masquerade: true });
-  // As keepalived does, on the host that is to answer for it.
+  // Add a floating IP, as keepalived does on the active host.
   const [, prefix] = EXPOSED.split('/');
   const moving = `10.3.1.1/${prefix}`;
   await rig.ip('addr', 'add', moving, 'dev', 'weave');
@@ -362,7 +360,7 @@ test('an address that somebody else gave the bridge is left to them', async (t) 
   assert.doesNotMatch(await rig.ip('addr', 'show', 'weave'), /10\.3\.1\.1/);
 });
 
-test('damaged rules of the host come back at once, whatever was damaged', async (t) => {
+test("the host's nftables rules are restored within a second of being deleted or modified", async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up();
@@ -384,7 +382,7 @@ test('damaged rules of the host come back at once, whatever was damaged', async 
   }
 });
 
-test('an address that somebody removes from the bridge comes back', async (t) => {
+test('an exposed address is restored after it is removed from the bridge', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up();
@@ -395,23 +393,23 @@ test('an address that somebody removes from the bridge comes back', async (t) =>
   assert.equal(network.counters().addressRepairs, 1);
 });
 
-test('routes that lead an exposed address elsewhere are named', async (t) => {
+test('an address that overlaps an existing route is reported with the conflicting interface', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
-  await addWorld(rig);
+  await addExternalNetwork(rig);
   const network = await rig.up();
   assert.deepEqual(network.routes.clashes(['192.0.2.7/24', '10.2.1.1/24']), [
     '192.0.2.7/24 is in 192.0.2.0/24, which this host reaches over "up0"',
   ]);
 });
 
-test('a route that takes a part of the overlay later is in the status while it exists', async (t) => {
+test('a route that shadows part of the overlay raises a warning until it is removed', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
-  await addWorld(rig);
+  await addExternalNetwork(rig);
   const network = await rig.up();
   await network.expose('10.32.0.1/12', { masquerade: true });
-  // As a VPN brings it; a wider one loses against the overlay's.
+  // Add routes as a VPN would. Only the more specific one takes precedence over the overlay route.
   await rig.ip('route', 'add', '10.40.0.0/16', 'via', '192.0.2.2');
   await rig.ip('route', 'add', '10.0.0.0/8', 'via', '192.0.2.2');
   network.routes.check();
@@ -421,14 +419,14 @@ test('a route that takes a part of the overlay later is in the status while it e
   await rig.ip('route', 'del', '10.40.0.0/16');
   network.routes.check();
   assert.doesNotMatch(rig.health.all.join(), /is part of|ip rule/);
-  // Tailscale has a table of its own, which is asked before the main one.
+  // Tailscale uses its own routing table, which is consulted before the main table.
   await rig.ip('route', 'add', '10.0.0.0/8', 'via', '192.0.2.2', 'table', '52');
   await rig.ip('rule', 'add', 'priority', '5270', 'lookup', '52');
   network.routes.check();
   assert.match(rig.health.all.join(), /\(see "ip rule"\) sends .* 10\.32\.0\.0\/12 over "up0"/);
 });
 
-test('an address that nobody has asked for leaves a VPN its network', async (t) => {
+test('an automatic address is not exposed if it overlaps a VPN route', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   await rig.ip('tuntap', 'add', 'tun0', 'mode', 'tun');
@@ -438,15 +436,16 @@ test('an address that nobody has asked for leaves a VPN its network', async (t) 
   const exposing = network.expose('10.32.0.1/12', { masquerade: false, automatic: true });
   await assert.rejects(exposing, { code: 'network-taken' });
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), []);
-  // A user knows better.
+  // An explicit request overrides the check.
   await network.expose('10.32.0.1/12', { masquerade: false });
   assert.deepEqual(await rig.addresses(rig.host, 'weave'), ['10.32.0.1/12']);
 });
 
 /**
+ * Test topology:
  *   admin 10.40.0.7 ── router ── 192.0.2.2 host ── bridge 10.32.0.5/12 ── workload 10.40.0.8
  */
-test('an administrator with an address of the range still reaches this host', async (t) => {
+test('an underlay client whose address is in the overlay range can still reach the host', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const [admin, router, a] = await Promise.all(
@@ -468,9 +467,10 @@ test('an administrator with an address of the range still reaches this host', as
   await link(admin as string, '10.40.0.7/24', 'to-admin', '10.40.0.1/24');
   await link(rig.host, '192.0.2.2/24', 'to-host', '192.0.2.1/24');
   await rig.inside(router as string, 'sysctl', '-q', 'net.ipv4.ip_forward=1');
-  // As Red Hat's distributions set it: packets from where no answer would go are dropped.
+  // Enable strict reverse path filtering, which is the default on Red Hat distributions.
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.conf.eth0.rp_filter=1');
-  // The administrator has rules, too. They get the same priorities as ours would.
+  // Add an unrelated routing rule, which gets the priority that the router's rule would otherwise
+  // get.
   await rig.ip('rule', 'add', 'from', '198.51.100.1', 'to', '203.0.113.0/24', 'table', 'main');
   const calls = (): Promise<boolean> => rig.pings(admin as string, '192.0.2.2');
   const network = await rig.up();
@@ -479,26 +479,27 @@ test('an administrator with an address of the range still reaches this host', as
   assert.equal(await calls(), true);
   assert.equal(await rig.pings(rig.host, '10.40.0.8'), true);
   assert.equal(await rig.pings(a as string, '10.32.0.5'), true);
-  // A VPN that comes later has a part of the range.
+  // A VPN that starts later uses part of the overlay range.
   await rig.ip('link', 'add', 'vpn', 'type', 'bridge');
   await rig.ip('link', 'set', 'vpn', 'up');
   await rig.ip('addr', 'add', '10.41.0.1/24', 'dev', 'vpn');
   assert.match(await rig.ip('route', 'get', '10.41.0.7', 'from', '10.41.0.1'), /dev vpn/);
-  // Other software removes what it did not make, and the host gets another router.
+  // Another program deletes the router's routing rule, and then the default gateway changes.
   await rig.ip('rule', 'del', 'table', '22350');
   await run('ip', '-n', router as string, 'addr', 'add', '192.0.2.3/24', 'dev', 'to-host');
   assert.equal(await calls(), false);
   await network.reconcile();
   assert.equal(await calls(), true);
-  const ways = ['nexthop', 'via', '192.0.2.3', 'nexthop', 'via', '192.0.2.1'];
-  await rig.ip('route', 'replace', 'default', ...ways);
+  const nexthops = ['nexthop', 'via', '192.0.2.3', 'nexthop', 'via', '192.0.2.1'];
+  await rig.ip('route', 'replace', 'default', ...nexthops);
   network.routes.check();
   assert.equal(await calls(), true);
   assert.match(
     await rig.ip('route', 'show', 'table', '22350'),
     /^default via 192\.0\.2\.3 dev eth0/,
   );
-  // Workloads that reach the world through this host have such addresses, too.
+  // Masquerading removes the rule, because forwarded workload traffic also has overlay source
+  // addresses.
   await network.expose('10.32.0.5/12', { masquerade: true });
   assert.doesNotMatch(await rig.ip('rule'), /10\.32/);
   assert.match(await rig.ip('rule'), /from 198\.51\.100\.1 to 203/);
@@ -506,7 +507,7 @@ test('an administrator with an address of the range still reaches this host', as
   assert.equal(await calls(), true);
 });
 
-test('without NAT in the kernel, only names are missing', async (t) => {
+test('on a kernel without NAT, setup succeeds with a warning that workloads cannot use DNS', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = rig.network({}, [], (modules) => ({
@@ -521,7 +522,7 @@ test('without NAT in the kernel, only names are missing', async (t) => {
   }));
   await network.setUpBridge();
   const server = { addresses: ['10.32.0.1'], port: 6787, clientPort: 53 };
-  // As at a restart, before the rules are laid.
+  // On a restart, the DNS server is configured before the rules are applied.
   await network.setNameServer(server);
   await network.setUpRules();
   await network.expose('10.32.0.1/12', { masquerade: false });

@@ -1,8 +1,9 @@
 /**
- * ufw and firewalld as Debian has them, with their defaults: what arrives for the host is denied.
- * Workloads must still get their names from it, and reach each other and the world through it.
+ * Tests Debian's ufw and firewalld in their default configurations, which deny inbound traffic.
+ * Workloads must still be able to query the host's DNS server and reach each other.
  *
  *   workload 10.2.1.1 ── bridge weave 10.2.1.100 [host: dnsmasq, firewall]
+ *
  *
  * @tools dig dnsmasq firewalld ufw
  */
@@ -19,7 +20,7 @@ import { HostRig } from './rig.js';
 const HOST_ADDRESS = '10.2.1.100';
 const START_MS = 20_000;
 
-/** Runs until the test ends. */
+/** Starts a process on the host, and kills it when the test ends. */
 function start(t: TestContext, rig: HostRig, argv: readonly string[], env = {}): void {
   const child = spawn('ip', ['netns', 'exec', rig.host, ...argv], {
     stdio: 'ignore',
@@ -34,7 +35,7 @@ function folderFor(t: TestContext): string {
   return folder;
 }
 
-/** Its settings are a copy, as it would start at the next boot of this machine otherwise. */
+/** Enables ufw on a copy of /etc/ufw, so that it does not start at the test machine's next boot. */
 async function startUfw(t: TestContext, rig: HostRig): Promise<void> {
   const folder = folderFor(t);
   cpSync('/etc/ufw', folder, { recursive: true });
@@ -42,7 +43,7 @@ async function startUfw(t: TestContext, rig: HostRig): Promise<void> {
   await rig.inside(rig.host, 'unshare', '--mount', 'sh', '-c', script);
 }
 
-/** With a message bus of its own. */
+/** Starts firewalld with a private D-Bus daemon. */
 async function startFirewalld(t: TestContext, rig: HostRig): Promise<void> {
   const folder = folderFor(t);
   const bus = `unix:path=${folder}/bus`;
@@ -67,7 +68,7 @@ for (const [name, tools, startFirewall] of [
   ['ufw', ['ufw'], startUfw],
   ['firewalld', ['firewalld', 'dbus-daemon'], startFirewalld],
 ] as const) {
-  test(`${name} leaves workloads their names and IPv6`, async (t) => {
+  test(`workloads can use DNS and IPv6 when ${name} is enabled`, async (t) => {
     if (
       !requireNetns(t) ||
       !['nft', 'dnsmasq', 'dig', ...tools].every((tool) => requireTool(t, tool))
@@ -88,7 +89,7 @@ for (const [name, tools, startFirewall] of [
       assert.equal(answer, '10.2.1.9\n');
     }
     assert.equal(await rig.pings(workload, HOST_ADDRESS), true);
-    // IPv6, too, to which this host has no route.
+    // IPv6 between workloads must work although the host has no route to their prefix.
     const other = await rig.addNetns('b');
     await network.weaveAttach.attach(other, ['10.2.1.2/24'], { multicastRoute: true });
     for (const [number, netns] of [workload, other].entries()) {

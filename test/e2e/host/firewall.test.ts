@@ -1,7 +1,8 @@
 /**
- * Hosts whose other software drops forwarded packets by default.
+ * Tests the host's nftables rules, and their coexistence with firewalls that drop packets by
+ * default.
  *
- *   world 192.0.2.2 ── up0 192.0.2.1 (host, forward: drop) weave 10.2.1.100 ── 10.2.1.1 workload
+ *   external 192.0.2.2 ── up0 192.0.2.1 (host, forward: drop) weave 10.2.1.100 ── 10.2.1.1 workload
  *
  * @tools conntrack iptables socat
  */
@@ -30,21 +31,21 @@ const ready = (t: TestContext): boolean => requireNetns(t) && requireTool(t, 'nf
 
 interface Site {
   readonly rig: HostRig;
-  readonly world: string;
+  readonly external: string;
   readonly workload: string;
 }
 
 async function build(t: TestContext): Promise<Site> {
   const rig = await HostRig.create(t);
-  const [world, workload] = [await rig.addNetns('world'), await rig.addNetns('a')];
-  await rig.ip('link', 'add', 'up0', 'type', 'veth', 'peer', 'name', 'eth0', 'netns', world);
+  const [external, workload] = [await rig.addNetns('world'), await rig.addNetns('a')];
+  await rig.ip('link', 'add', 'up0', 'type', 'veth', 'peer', 'name', 'eth0', 'netns', external);
   await rig.ip('addr', 'add', '192.0.2.1/24', 'dev', 'up0');
   await rig.ip('link', 'set', 'up0', 'up');
-  await run('ip', '-n', world, 'addr', 'add', '192.0.2.2/24', 'dev', 'eth0');
-  await run('ip', '-n', world, 'link', 'set', 'eth0', 'up');
-  await run('ip', '-n', world, 'route', 'add', '10.2.1.0/24', 'via', '192.0.2.1');
+  await run('ip', '-n', external, 'addr', 'add', '192.0.2.2/24', 'dev', 'eth0');
+  await run('ip', '-n', external, 'link', 'set', 'eth0', 'up');
+  await run('ip', '-n', external, 'route', 'add', '10.2.1.0/24', 'via', '192.0.2.1');
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=1');
-  return { rig, world, workload };
+  return { rig, external, workload };
 }
 
 async function attach({ rig, workload }: Site) {
@@ -54,12 +55,12 @@ async function attach({ rig, workload }: Site) {
   return network;
 }
 
-/** Both ways through the host, each begun by its own side. */
-async function passes({ rig, world, workload }: Site): Promise<[boolean, boolean]> {
-  return [await rig.pings(world, '10.2.1.1'), await rig.pings(workload, '192.0.2.2')];
+/** Returns whether pings are forwarded inbound to the workload, and outbound from it. */
+async function passes({ rig, external, workload }: Site): Promise<[boolean, boolean]> {
+  return [await rig.pings(external, '10.2.1.1'), await rig.pings(workload, '192.0.2.2')];
 }
 
-test('no workload tells the host that the way to another host is narrow', async (t) => {
+test("a workload cannot lower the host's IPv4 path MTU to a peer with a forged ICMP error", async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
   const { rig, workload } = site;
@@ -79,7 +80,7 @@ test('no workload tells the host that the way to another host is narrow', async 
   assert.doesNotMatch(await pathAfterwards(), /mtu/);
 });
 
-test('nor is it believed about a way over IPv6', async (t) => {
+test("a workload cannot lower the host's IPv6 path MTU to a peer with a forged ICMPv6 error", async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
   const { rig, workload } = site;
@@ -104,7 +105,7 @@ test('nor is it believed about a way over IPv6', async (t) => {
   assert.doesNotMatch(await pathAfterwards(), /mtu/);
 });
 
-test('workloads reach the ports of routers in neither family', async (t) => {
+test("workloads cannot reach the router's UDP ports over IPv4 or IPv6", async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
   const { rig, workload } = site;
@@ -137,36 +138,42 @@ test('workloads reach the ports of routers in neither family', async (t) => {
   );
 });
 
-test('nobody tells the host that the way to another host is very narrow', async (t) => {
+test('ICMP errors cannot lower the path MTU to a peer below 1280', async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
-  const { rig, world } = site;
+  const { rig, external } = site;
   const network = await attach(site);
   const ends = { from: '192.0.2.2', to: '192.0.2.1' };
   const toMac = (await rig.inside(rig.host, 'cat', '/sys/class/net/up0/address')).trim();
-  /** @returns the MTU that the host believes in after an error that names this one. */
-  const believed = async (mtu: number, protocol: number): Promise<string | undefined> => {
+  /**
+   * Sends an ICMP "fragmentation needed" error with this MTU, and returns the path MTU that the
+   * host caches.
+   */
+  const cachedMtuAfterError = async (
+    mtu: number,
+    protocol: number,
+  ): Promise<string | undefined> => {
     const about = ipv4({ from: '192.0.2.1', to: '192.0.2.3' }, protocol, Buffer.alloc(8));
     const error = ipv4(ends, Protocol.icmp, icmpError(ends, [3, 4], about, mtu));
     const frame = ethernet({ from: '02:00:00:00:00:01', to: toMac }, EtherType.ipv4, error);
     await rig.ip('route', 'flush', 'cache');
-    withNetns(`/run/netns/${world}`, () => sendFrame('eth0', frame));
+    withNetns(`/run/netns/${external}`, () => sendFrame('eth0', frame));
     return /mtu (\d+)/.exec(await rig.ip('route', 'get', '192.0.2.3'))?.[1];
   };
-  assert.equal(await believed(600, Protocol.icmp), '600', 'the kernel believes it');
+  assert.equal(await cachedMtuAfterError(600, Protocol.icmp), '600', 'the kernel believes it');
   network.setNeighbours([parseIp('192.0.2.3')]);
   assert.equal(await network.reconcile(), false);
-  assert.equal(await believed(600, Protocol.icmp), undefined);
-  assert.equal(await believed(1279, Protocol.icmp), undefined);
-  assert.equal(await believed(1280, Protocol.icmp), '1280');
+  assert.equal(await cachedMtuAfterError(600, Protocol.icmp), undefined);
+  assert.equal(await cachedMtuAfterError(1279, Protocol.icmp), undefined);
+  assert.equal(await cachedMtuAfterError(1280, Protocol.icmp), '1280');
 });
 
-test('no workload reaches what listens on the loopback address of its host', async (t) => {
+test("a workload cannot reach services on the host's loopback address", async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
   const { rig, workload } = site;
   await attach(site);
-  // As the CNI plugin portmap does for each pod with a port of the host.
+  // The portmap CNI plugin enables route_localnet for pods with a host port.
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.conf.weave.route_localnet=1');
   await rig.inside(
     rig.host,
@@ -184,20 +191,20 @@ test('no workload reaches what listens on the loopback address of its host', asy
     return [...chain.matchAll(/packets (\d+)/g)].map((match) => match[1] as string);
   };
   assert.deepEqual(await seen(), ['0', '0']);
-  // Its router would repair the chain.
+  // Stop the router first, or it would repair the chain.
   await rig.end();
   await rig.inside(rig.host, 'nft', 'flush chain ip weave loopback');
   assert.deepEqual(await seen(), ['0', '1'], 'the kernel lets it through');
 });
 
-test('workloads reach what their host itself leads to its loopback address', async (t) => {
+test('a workload can reach a loopback address through a DNAT rule on the host', async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
   const { rig, workload } = site;
   const network = await attach(site);
   await network.expose('10.2.1.100/24', { masquerade: true });
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.conf.weave.route_localnet=1');
-  // As nodes in containers of Docker do, whose name server has such an address.
+  // Simulate a node that runs in a Docker container, where the DNS server listens on 127.0.0.11.
   const rules = [
     'add table ip other',
     'add chain ip other there { type nat hook prerouting priority -100; }',
@@ -214,24 +221,24 @@ test('workloads reach what their host itself leads to its loopback address', asy
   assert.match(chain, /packets 1 /);
 });
 
-test('a firewall that lets in new connections only gets the VXLAN of other hosts', async (t) => {
+test('VXLAN traffic is tracked by conntrack if the host firewall drops input by default', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up();
   await network.expose(EXPOSED, { masquerade: true });
-  // Its name is what counts here.
+  // Only the interface name matters here, so a bridge stands in for the VXLAN device.
   await rig.ip('link', 'add', 'vethwe-vxlan', 'type', 'bridge');
   network.setNeighbours([parseIp('192.0.2.2')]);
   await network.reconcile();
   assert.match(await rig.rules(), /192\.0\.2\.2 (\} )?notrack/);
   const closed = '{ type filter hook input priority 0; policy drop; }';
   await rig.inside(rig.host, 'nft', `add table inet own; add chain inet own input ${closed}`);
-  // The first time it is noticed.
+  // The first pass detects the firewall, and the second updates the rules.
   for (let i = 0; i < 2; i++) await network.reconcile();
   assert.doesNotMatch(await rig.rules(), /notrack/);
 });
 
-test('machines on other bridges of the host keep the segment size of TCP', async (t) => {
+test("TCP MSS clamping does not affect VMs on the host's other bridges", async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const network = await rig.up({ mtu: 1376 });
@@ -253,7 +260,7 @@ test('machines on other bridges of the host keep the segment size of TCP', async
     await run('ip', '-n', machine, 'addr', 'add', `${subnet}.2/24`, 'dev', 'eth0');
     await run('ip', '-n', machine, 'link', 'set', 'eth0', 'up');
     rules.push(`add rule inet seen input iifname ${bridge} tcp option maxseg size ${size} counter`);
-    // Nobody listens there.
+    // The port is closed, so the connection is refused after the SYN has been counted.
     calls.push(() => rig.inside(machine, 'bash', '-c', `! : </dev/tcp/${subnet}.1/9`));
   }
   await rig.inside(rig.host, 'nft', rules.join('; '));
@@ -263,12 +270,12 @@ test('machines on other bridges of the host keep the segment size of TCP', async
   assert.equal(seen.match(/packets 1 /g)?.length, 2, seen);
 });
 
-test('this host reaches a workload by a port of its loopback address', async (t) => {
+test('the host reaches a workload through a port forwarded from 127.0.0.1', async (t) => {
   if (!ready(t) || !requireTool(t, 'socat')) return;
   const site = await build(t);
   const { rig, workload } = site;
   await attach(site);
-  // As kube-proxy and the CNI plugin portmap do it.
+  // Set up forwarding as kube-proxy and the portmap CNI plugin do.
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.conf.weave.route_localnet=1');
   await rig.ip('addr', 'add', '10.2.1.100/24', 'dev', 'weave');
   const rules = [
@@ -293,11 +300,11 @@ test('this host reaches a workload by a port of its loopback address', async (t)
   }
 });
 
-test('ports of all workloads have limits, those to other hosts have none', async (t) => {
+test('rate limits apply to every workload port, but not to the overlay TAP port', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   await rig.up();
-  // As `weave attach` and the Docker plugin make them, and the device that leads to other hosts.
+  // Port names used by `weave attach`, the Docker plugin and the overlay's TAP device.
   const ports = ['vethwepl0000001', 'vethwed01234567', 'vethwe-tap'];
   const sends: (() => void)[] = [];
   for (const [index, port] of ports.entries()) {
@@ -311,7 +318,7 @@ test('ports of all workloads have limits, those to other hosts have none', async
   }
   const list = ['nft', 'list', 'set', 'bridge', 'weave-ports', 'sources'];
   let counted: string[] = [];
-  // A port forwards shortly after it is up.
+  // Retry, because a port starts forwarding only shortly after it comes up.
   await waitFor('frames of two ports', 5_000, async () => {
     for (const send of sends) send();
     const text = await rig.inside(rig.host, ...list);
@@ -321,10 +328,10 @@ test('ports of all workloads have limits, those to other hosts have none', async
   assert.deepEqual(counted, ['00:70', '00:71']);
 });
 
-test('workloads answer to clients that have the port of routers, and call no routers', async (t) => {
+test('workloads can reply to clients with source port 6783, but cannot connect to that port', async (t) => {
   if (!ready(t) || !requireTool(t, 'socat')) return;
   const site = await build(t);
-  const { rig, world, workload } = site;
+  const { rig, external, workload } = site;
   await (await attach(site)).expose(EXPOSED, { masquerade: true });
   for (const protocol of ['TCP', 'UDP']) {
     const serve = `timeout 9 socat ${protocol}-LISTEN:8080,fork SYSTEM:"echo here"`;
@@ -333,7 +340,7 @@ test('workloads answer to clients that have the port of routers, and call no rou
       'bash',
       '-c',
       `ip netns exec ${workload} ${serve} & for i in {1..9}; do ` +
-        `echo who | ip netns exec ${world} ${ask} 2>/dev/null | grep here && break; ` +
+        `echo who | ip netns exec ${external} ${ask} 2>/dev/null | grep here && break; ` +
         'sleep 0.2; done; kill %1; wait',
     );
     assert.equal(answer, 'here\n', protocol);
@@ -344,7 +351,7 @@ test('workloads answer to clients that have the port of routers, and call no rou
   assert.equal([...chain.matchAll(/counter packets [1-9]/g)].length, 2, chain);
 });
 
-test('FORWARD of iptables-nft with policy DROP lets the overlay through', async (t) => {
+test('overlay traffic is forwarded when the iptables-nft FORWARD policy is DROP', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-nft')) return;
   const site = await build(t);
   const { rig } = site;
@@ -367,7 +374,7 @@ test('FORWARD of iptables-nft with policy DROP lets the overlay through', async 
   assert.deepEqual(await passes(site), [false, false]);
   await network.expose(EXPOSED, { masquerade: true });
   assert.deepEqual(await passes(site), [true, true]);
-  // iptables can still read its own table, and shows what leads to our rules on top.
+  // iptables can still parse its table, and lists the jump to the Weave Net chain first.
   assert.match(await iptables('-S', 'FORWARD'), /^.*\n-A FORWARD -j weave\/FORWARD\n/);
   assert.deepEqual(
     (await iptables('-S', 'weave/FORWARD')).trimEnd().split('\n').slice(1),
@@ -383,7 +390,7 @@ test('FORWARD of iptables-nft with policy DROP lets the overlay through', async 
   assert.equal(await iptables('-S'), before);
 });
 
-test('what kube-proxy or the user refuse in FORWARD stays refused', async (t) => {
+test('packets dropped by KUBE-PROXY-FIREWALL or DOCKER-USER are not accepted by Weave Net rules', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-nft')) return;
   for (const guard of ['KUBE-PROXY-FIREWALL', 'DOCKER-USER']) {
     const site = await build(t);
@@ -391,7 +398,7 @@ test('what kube-proxy or the user refuse in FORWARD stays refused', async (t) =>
     const iptables = (text: string) => rig.inside(rig.host, 'iptables-nft', ...text.split(' '));
     await iptables('-P FORWARD DROP');
     await iptables(`-N ${guard}`);
-    // As for a load balancer with `loadBalancerSourceRanges`.
+    // kube-proxy adds a rule like this for a load balancer with `loadBalancerSourceRanges`.
     await iptables(`-A ${guard} -s 192.0.2.2 -m conntrack --ctstate NEW -j DROP`);
     await iptables('-A FORWARD -i docker0 -j DROP');
     await iptables(`-I FORWARD -j ${guard}`);
@@ -402,7 +409,7 @@ test('what kube-proxy or the user refuse in FORWARD stays refused', async (t) =>
   }
 });
 
-test('a native chain that rejects at its end is opened, and again after a reload', async (t) => {
+test('accept rules are added to a rejecting nftables chain, and restored after a firewall reload', async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
   const { rig } = site;
@@ -437,7 +444,7 @@ test('a native chain that rejects at its end is opened, and again after a reload
   assert.equal(await rig.rules(), before);
 });
 
-test('hiding takes the network out of foreign chains, and open chains keep nothing', async (t) => {
+test('accept rules in a third-party chain are removed when they are no longer needed', async (t) => {
   if (!ready(t)) return;
   const site = await build(t);
   const { rig } = site;
@@ -461,7 +468,7 @@ test('hiding takes the network out of foreign chains, and open chains keep nothi
   assert.equal(await network.reconcile(), false);
 });
 
-test('a chain that refuses changes is warned about once and hinders nothing', async (t) => {
+test('a read-only third-party chain causes one warning and does not block setup', async (t) => {
   if (!ready(t)) return;
   const { rig, workload } = await build(t);
   const network = rig.network({}, [], (modules) => ({
@@ -489,7 +496,7 @@ test('a chain that refuses changes is warned about once and hinders nothing', as
   await network.tearDown();
 });
 
-test('a firewalld that owns its table is told about until it trusts the overlay', async (t) => {
+test("a warning about firewalld's locked table is shown until the bridge is in the trusted zone", async (t) => {
   if (!ready(t)) return;
   const { rig } = await build(t);
   const network = rig.network({}, [], (modules) => ({
@@ -517,7 +524,7 @@ test('a firewalld that owns its table is told about until it trusts the overlay'
   const health = () => rig.health.all.join();
   const command = 'firewall-cmd --permanent --zone=trusted --change-interface=weave';
   assert.equal(health().split(command).length, 2, health());
-  // As that command has it.
+  // Add the rules that the suggested command would add.
   await nft('add chain inet firewalld filter_FWD_trusted { accept; }');
   for (const hook of ['FORWARD', 'INPUT']) {
     await nft(
@@ -529,7 +536,7 @@ test('a firewalld that owns its table is told about until it trusts the overlay'
   await network.tearDown();
 });
 
-test('rules of iptables-legacy are left alone and warned about', async (t) => {
+test('an iptables-legacy DROP policy causes a warning and is not modified', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-legacy')) return;
   const { rig } = await build(t);
   const legacy = (...args: string[]) => rig.inside(rig.host, 'iptables-legacy', ...args);
@@ -543,7 +550,8 @@ test('rules of iptables-legacy are left alone and warned about', async (t) => {
   const network = await rig.up();
   assert.match(rig.logged.join('\n'), /warn iptables-legacy drops forwarded packets/);
   assert.equal(await legacy('-S'), before);
-  // Until the user has done what the warning says, or nothing is dropped any more.
+  // The warning clears when the user runs the suggested commands, or when the policy becomes
+  // ACCEPT.
   const [warning = ''] = rig.health.all;
   for (const [, command = ''] of warning.matchAll(/"iptables-legacy (.*?)"/g)) {
     await legacy(...command.split(' '));
@@ -559,7 +567,7 @@ test('rules of iptables-legacy are left alone and warned about', async (t) => {
   assert.deepEqual(rig.health.all, []);
 });
 
-test('where iptables-legacy drops questions for names, the status says what to do', async (t) => {
+test('a warning gives working commands when iptables-legacy drops DNS queries from workloads', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-legacy')) return;
   const { rig, workload } = await build(t);
   const legacy = (...args: string[]) => rig.inside(rig.host, 'iptables-legacy', ...args);
@@ -573,7 +581,7 @@ test('where iptables-legacy drops questions for names, the status says what to d
   const network = await rig.up({ dnsPort: 6787 });
   await network.weaveAttach.attach(workload, ['10.2.1.1/24'], { multicastRoute: true });
   await network.expose(EXPOSED, { masquerade: true });
-  // As where another name server has port 53.
+  // Redirect port 53 to 6787, as when another DNS server is using port 53.
   const [server = ''] = EXPOSED.split('/');
   await network.setNameServer({ addresses: [server], port: 6787, clientPort: 53 });
   const passes = async (): Promise<boolean> => {
@@ -592,7 +600,7 @@ test('where iptables-legacy drops questions for names, the status says what to d
   assert.doesNotMatch(rig.health.all.join(), /iptables-legacy/);
 });
 
-test('a closed host lets in questions for names from networks of Docker made later', async (t) => {
+test('a default-deny host accepts DNS queries from Docker networks created after startup', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   await rig.inside(rig.host, 'nft', 'add table inet own');
@@ -609,8 +617,10 @@ test('a closed host lets in questions for names from networks of Docker made lat
   assert.equal(await network.reconcile(), false);
 });
 
-/** What the original has in its filter table with network policies, before any policy is there. */
-const ORIGINAL_POLICIES = [
+/**
+ * The filter rules that Weave Net 2's network policy controller installs before any policy exists.
+ */
+const LEGACY_POLICY_RULES = [
   '-N WEAVE-NPC',
   '-N WEAVE-NPC-EGRESS',
   '-A WEAVE-NPC -m state --state RELATED,ESTABLISHED -j ACCEPT',
@@ -620,21 +630,21 @@ const ORIGINAL_POLICIES = [
   '-A INPUT -i weave -j WEAVE-NPC-EGRESS',
 ];
 
-test('network policies that Weave Net 2 has left end when ours are there', async (t) => {
+test('leftover Weave Net 2 policy rules are removed once the new policy table is installed', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-nft')) return;
   const site = await build(t);
   const { rig } = site;
   const iptables = (...args: string[]) => rig.inside(rig.host, 'iptables-nft', ...args);
-  // A rule of the user that looks similar.
+  // A similar rule that belongs to the user, which must be kept.
   await iptables('-A', 'FORWARD', '-i', 'up1', '-o', 'weave', '-j', 'DROP');
-  for (const rule of ORIGINAL_POLICIES) await iptables(...rule.split(' '));
+  for (const rule of LEGACY_POLICY_RULES) await iptables(...rule.split(' '));
   const network = await rig.up({ portSecurity: { checksPods: false, expectNpc: true } });
   await network.weaveAttach.attach(site.workload, ['10.2.1.1/24'], { multicastRoute: true });
   await network.expose(EXPOSED, { masquerade: true });
-  assert.equal(await rig.pings(site.world, '10.2.1.1'), false);
+  assert.equal(await rig.pings(site.external, '10.2.1.1'), false);
   await rig.inside(rig.host, 'nft', 'add table inet weave-npc; add chain inet weave-npc forward');
   assert.equal(await network.reconcile(), true);
-  assert.equal(await rig.pings(site.world, '10.2.1.1'), true);
+  assert.equal(await rig.pings(site.external, '10.2.1.1'), true);
   assert.equal(
     (await iptables('-S', 'FORWARD')).trim(),
     '-P FORWARD ACCEPT\n-A FORWARD -i up1 -o weave -j DROP',
@@ -643,12 +653,12 @@ test('network policies that Weave Net 2 has left end when ours are there', async
   assert.equal(await network.reconcile(), false);
 });
 
-test('of such rules in iptables-legacy the status says what to do', async (t) => {
+test('a warning gives working commands to remove Weave Net 2 policy rules from iptables-legacy', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables-legacy')) return;
   const { rig } = await build(t);
   const legacy = (...args: string[]) => rig.inside(rig.host, 'iptables-legacy', ...args);
   try {
-    for (const rule of ORIGINAL_POLICIES) {
+    for (const rule of LEGACY_POLICY_RULES) {
       if (!rule.includes(' -m ')) await legacy(...rule.split(' '));
     }
   } catch {

@@ -1,8 +1,8 @@
 /**
- * A network namespace finds others by name and reaches the world as soon as it is attached, also
- * behind firewalls that deny what no rule allows.
+ * Tests that an attached network namespace can immediately resolve names and reach external
+ * networks, even behind a default-deny firewall.
  *
- *   web ── [h1] ── switch ── [h2] ── client          the switch has 198.51.100.250, "the world"
+ *   web ── [h1] ── switch ── [h2] ── client          the switch's 198.51.100.250 is the external address
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
@@ -11,7 +11,7 @@ import { type Host, WEAVE } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
 
-const WORLD = '198.51.100.250';
+const EXTERNAL_ADDRESS = '198.51.100.250';
 const RANGE = ['--ipalloc-range', '10.36.0.0/24'];
 const AS_NOBODY = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups'];
 
@@ -28,12 +28,12 @@ const DROP_ALL = `table inet strict {
 }`;
 
 e2e(
-  'attach gives a namespace names and a way to the world, with a switch',
+  'weave attach configures DNS and a default route, unless --no-gateway is given',
   ['getent'],
   async (lab) => {
     const { hosts, switchNetns } = switchedHosts(lab, 2);
     const [h1, h2] = hosts as [Host, Host];
-    lab.ip(switchNetns, [`addr add ${WORLD}/24 dev br0`]);
+    lab.ip(switchNetns, [`addr add ${EXTERNAL_ADDRESS}/24 dev br0`]);
     for (const host of hosts) {
       host.givesGateway = true;
       lab.sysctl(host.netns, 'net/ipv4/ip_forward', '1');
@@ -44,7 +44,7 @@ e2e(
     await waitFullMesh(hosts);
     const [web, client] = [lab.addNetns('web'), lab.addNetns('client')];
     const address = (await h1.weaveOk('attach', '--name', 'web', web)).trim();
-    // Root's umask must not keep other users' programs from the name server.
+    // resolv.conf must be readable by other users, regardless of root's umask.
     const attach = ['sh', '-c', 'umask 077; exec "$@"', 'sh', process.execPath, WEAVE, 'attach'];
     const env = { WEAVE_SOCKET: h2.socketPath };
     assert.equal((await lab.exec(h2.netns, [...attach, client], { env })).code, 0);
@@ -58,9 +58,10 @@ e2e(
         address,
       ),
     );
-    const ping = await lab.exec(client, ['ping', '-c', '1', '-W', '5', WORLD]);
+    const ping = await lab.exec(client, ['ping', '-c', '1', '-W', '5', EXTERNAL_ADDRESS]);
     assert.equal(ping.code, 0, ping.stdout);
-    // The address that the host has by now is no neighbour of a workload with a longer prefix.
+    // The host's existing address is outside this workload's /28, so the gateway needs a second
+    // address.
     const narrow = lab.addNetns('narrow');
     await h2.weaveOk('attach', '10.36.0.200/28', narrow);
     const routes = (await lab.exec(narrow, ['ip', 'route'])).stdout;

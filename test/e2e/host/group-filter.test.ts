@@ -1,5 +1,6 @@
 /**
- * The bridge sends IPv4 groups only to ports that listen; the test asks for them, as routers do.
+ * Tests IGMP snooping on the bridge. The test takes the place of the router and sends the IGMP
+ * queries.
  *
  *   listener, idle ── bridge weave ── TAP device: the test
  */
@@ -33,7 +34,7 @@ const UNKNOWN = { ip: '239.1.2.4', mac: '01:00:5e:01:02:04' };
 const LINK_GROUP = { ip: '224.0.0.251', mac: '01:00:5e:00:00:fb' };
 const IPV6_GROUP = { ip: 'ff05::1:2', mac: '33:33:00:01:00:02' };
 
-class Stage {
+class Fixture {
   readonly #tap: Tap;
   readonly #memory = new Memory(2048);
   readonly listener: PodAgent;
@@ -52,7 +53,7 @@ class Stage {
     assert.equal(this.#tap.write(this.#memory.address, frame.length), frame.length);
   }
 
-  /** @returns marks of what has come out of the bridge. */
+  /** Drains the TAP device, and returns the marks of the frames read. */
   read(): Set<number | null> {
     const marks = new Set<number | null>();
     for (;;) {
@@ -71,7 +72,10 @@ class Stage {
     return ethernet({ from: OTHER_HOST, to: group.mac }, type, packet);
   }
 
-  /** @returns whether frames of another host reach the two workloads. */
+  /**
+   * Sends a frame to the group from a remote host, and returns whether each of the two workloads
+   * received it.
+   */
   async reached(group: { readonly ip: string; readonly mac: string }): Promise<[boolean, boolean]> {
     const [mark, last] = [++this.#lastMark, ++this.#lastMark];
     this.write(this.frameTo(group, mark));
@@ -83,7 +87,7 @@ class Stage {
     return [(await both[0].seen()).has(mark), (await both[1].seen()).has(mark)];
   }
 
-  /** Whether what a workload sends reaches other hosts. */
+  /** Waits until a workload's frame to the group reaches the TAP device. */
   async leaves(group: { readonly ip: string; readonly mac: string }): Promise<void> {
     const mark = ++this.#lastMark;
     await this.idle.frames([this.frameTo(group, mark)]);
@@ -91,7 +95,7 @@ class Stage {
   }
 }
 
-test('IPv4 groups reach the ports that listen, all others all ports', async (t) => {
+test('the bridge forwards IPv4 multicast only to group members, and floods IPv6 multicast', async (t) => {
   if (!requireNetns(t) || !requireTun(t) || !requireTool(t, 'nft')) return;
   const rig = await HostRig.create(t);
   const workloads = [await rig.addNetns('listener'), await rig.addNetns('idle')] as const;
@@ -104,8 +108,8 @@ test('IPv4 groups reach the ports that listen, all others all ports', async (t) 
   }
   const join = ['addr', 'add', `${GROUP.ip}/32`, 'dev', 'ethwe', 'autojoin'];
   await run('ip', '-n', workloads[0], ...join);
-  const stage = new Stage(t, tap, workloads);
-  await Promise.all([stage.listener.ready, stage.idle.ready]);
+  const fixture = new Fixture(t, tap, workloads);
+  await Promise.all([fixture.listener.ready, fixture.idle.ready]);
 
   const snoops = async () =>
     /mcast_snooping 1/.test(await rig.ip('-d', 'link', 'show', 'dev', 'weave'));
@@ -114,29 +118,30 @@ test('IPv4 groups reach the ports that listen, all others all ports', async (t) 
   assert.equal(await snoops(), false, 'the kernel may have just turned it off');
   await network.reconcile(300_000);
   assert.equal(await snoops(), true);
-  assert.deepEqual(await stage.reached(UNKNOWN), [true, true], 'nobody has asked yet');
+  assert.deepEqual(await fixture.reached(UNKNOWN), [true, true], 'nobody has asked yet');
 
   const query = ipv4({ from: '0.0.0.0', to: '224.0.0.1' }, Protocol.igmp, igmpQuery('0.0.0.0', 1));
   const macs = { from: OTHER_HOST, to: '01:00:5e:00:00:01' };
-  stage.write(ethernet(macs, EtherType.ipv4, query));
-  await waitFor('the filter', LIMIT_MS, async () => !(await stage.reached(UNKNOWN))[0]);
-  assert.deepEqual(await stage.reached(GROUP), [true, false]);
-  assert.deepEqual(await stage.reached(UNKNOWN), [false, false]);
-  await stage.leaves(UNKNOWN);
+  fixture.write(ethernet(macs, EtherType.ipv4, query));
+  await waitFor('the filter', LIMIT_MS, async () => !(await fixture.reached(UNKNOWN))[0]);
+  assert.deepEqual(await fixture.reached(GROUP), [true, false]);
+  assert.deepEqual(await fixture.reached(UNKNOWN), [false, false]);
+  await fixture.leaves(UNKNOWN);
 
-  // A workload can't end the membership of another one by a question that only the bridge hears.
+  // A workload cannot end another's membership with a forged query that only the bridge processes.
   const mac = '02:00:00:00:00:08';
   const ends = { from: '10.2.1.2', to: '10.2.1.77' };
   const forged = ipv4(ends, Protocol.igmp, igmpQuery(GROUP.ip, 1), { ttl: 1 });
-  await stage.idle.frames([ethernet({ from: mac, to: GROUP.mac }, EtherType.ipv4, forged)]);
+  await fixture.idle.frames([ethernet({ from: mac, to: GROUP.mac }, EtherType.ipv4, forged)]);
   await holdFor(500);
-  assert.deepEqual(await stage.reached(GROUP), [true, false]);
+  assert.deepEqual(await fixture.reached(GROUP), [true, false]);
 
-  // A workload that asks for IPv6 groups does not make the bridge filter them. An empty VLAN tag
-  // changes nothing.
-  const question = mldQuery(linkLocal(mac));
+  // An MLD query from a workload does not enable IPv6 filtering, even with a VLAN 0 tag.
+  const mldPacket = mldQuery(linkLocal(mac));
   const toAll = { from: mac, to: '33:33:00:00:00:01' };
-  await stage.idle.frames([[], [0]].map((tags) => ethernet(toAll, EtherType.ipv6, question, tags)));
+  await fixture.idle.frames(
+    [[], [0]].map((tags) => ethernet(toAll, EtherType.ipv6, mldPacket, tags)),
+  );
   await holdFor(300);
-  assert.deepEqual(await stage.reached(IPV6_GROUP), [true, true]);
+  assert.deepEqual(await fixture.reached(IPV6_GROUP), [true, true]);
 });

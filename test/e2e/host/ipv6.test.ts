@@ -1,4 +1,4 @@
-/** IPv6 addresses of workloads and of the host: each follows from an IPv4 address. */
+/** Tests the IPv6 addresses that workloads and the host derive from their IPv4 addresses. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
@@ -16,7 +16,7 @@ async function createRig(t: TestContext): Promise<HostRig> {
   return rig;
 }
 
-test('workloads have both addresses, also where a container engine has turned IPv6 off', async (t) => {
+test('workloads get IPv4 and IPv6 addresses, even if the container engine has disabled IPv6', async (t) => {
   if (!ready(t)) return;
   const rig = await createRig(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -26,7 +26,7 @@ test('workloads have both addresses, also where a container engine has turned IP
   const network = await rig.up();
   assert.deepEqual(await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN), ['10.2.1.1/24']);
   await network.weaveAttach.attach(b, ['10.2.1.2/24'], PLAIN);
-  // At once, without a search for others with the same address.
+  // The address is usable immediately, because duplicate address detection is skipped.
   await rig.inside(a, 'ping', '-n', '-c1', '-W1', 'fd00:1:2::a02:102');
   assert.equal(await rig.pings(b, '10.2.1.1'), true);
   const [found] = await network.attachments();
@@ -35,7 +35,7 @@ test('workloads have both addresses, also where a container engine has turned IP
   assert.doesNotMatch(await run('ip', '-n', a, 'link'), /ethwe/);
 });
 
-test('a workload that was attached before gets its IPv6 address when it is attached anew', async (t) => {
+test('an existing IPv4-only workload gets its IPv6 address when it is attached again', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
@@ -46,13 +46,13 @@ test('a workload that was attached before gets its IPv6 address when it is attac
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), []);
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), ['fd00:1:2::a02:101/120']);
-  // One without the other leaves the rest alone.
+  // Detaching an IPv4 address also removes its derived IPv6 address, but no others.
   await network.weaveAttach.detach(a, ['10.2.1.1/24']);
   assert.deepEqual(await rig.addresses(a, 'ethwe', 6), []);
   assert.deepEqual(await rig.addresses(a, 'ethwe'), ['10.2.1.2/24']);
 });
 
-test('a workload can have IPv6 alone', async (t) => {
+test('a workload can be attached with only an IPv6 address', async (t) => {
   if (!ready(t)) return;
   const rig = await createRig(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
@@ -68,7 +68,7 @@ test('a workload can have IPv6 alone', async (t) => {
   assert.doesNotMatch(await run('ip', '-n', a, 'link'), /ethwe/);
 });
 
-test('the host has both addresses, and masquerades unless others know the way back', async (t) => {
+test('an exposed host gets an IPv6 address, and masquerades IPv6 only for a unique local prefix', async (t) => {
   if (!ready(t)) return;
   const rig = await createRig(t);
   const a = await rig.addNetns('a');
@@ -89,7 +89,7 @@ test('the host has both addresses, and masquerades unless others know the way ba
   assert.doesNotMatch(await rig.rules(), /ip6 .* masquerade/);
 });
 
-test('where packets are too small for IPv6, workloads have IPv4', async (t) => {
+test('workloads get only IPv4 addresses when the MTU is below 1280', async (t) => {
   if (!ready(t)) return;
   const rig = await HostRig.create(t);
   const a = await rig.addNetns('a');
@@ -100,7 +100,7 @@ test('where packets are too small for IPv6, workloads have IPv4', async (t) => {
   assert.match(rig.logged.join('\n'), /not assigning IPv6 addresses .*: the MTU is below 1280/);
 });
 
-test('a host without IPv6 says so once, and its workloads have IPv4', async (t) => {
+test('a host with IPv6 disabled logs one warning and attaches workloads with IPv4 only', async (t) => {
   if (!ready(t)) return;
   const rig = await createRig(t);
   const a = await rig.addNetns('a');

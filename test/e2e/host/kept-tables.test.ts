@@ -1,6 +1,6 @@
 /**
- * Tables of the packet filter that one process keeps as they shall be: whatever other programs
- * change there is back at once. No router runs.
+ * Tests that managed nftables tables are restored immediately after another program changes them.
+ * Runs without a router.
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
@@ -14,18 +14,18 @@ import { Lab } from '../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.js';
 
-/** Less than the 30 s after which all tables are looked at anyway. */
+/** Shorter than the 30 s periodic check, so that only event-driven repairs can pass. */
 const LIMIT_MS = 5000;
 
 interface Kept {
   readonly rules: KeptRules<readonly string[]>;
-  /** Lets the time pass after which the fingerprint is read. */
+  /** Advances the clock far enough for the table's fingerprint to be recorded. */
   readonly note: () => void;
   wanted: readonly string[];
   repairs: number;
 }
 
-/** Keeps `inet kept`, whose set has the addresses that are wanted. */
+/** Starts managing the table `inet kept`, whose set contains the `wanted` addresses. */
 function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept {
   let aheadMs = 0;
   const clock = { ...systemClock, nowMs: () => systemClock.nowMs() + aheadMs };
@@ -82,7 +82,7 @@ function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept
   return kept;
 }
 
-test('a rule, an element or a flag that others change is back at once', async (t) => {
+test('a managed nftables table is restored after another program changes a rule, element or flag', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('kept');
@@ -108,14 +108,15 @@ test('a rule, an element or a flag that others change is back at once', async (t
     'delete table inet kept',
     'flush ruleset',
   ];
-  // At first right after our own transaction, then when the fingerprint is known.
+  // Apply each change twice: right after the writer's own transaction, and once the fingerprint is
+  // recorded.
   for (const [index, damage] of [...damages, ...damages].entries()) {
     if (index >= damages.length) kept.note();
     lab.nft(netns, damage);
     await waitFor(`repair after ${damage}`, LIMIT_MS, () => kept.repairs > index, FINE_INTERVAL_MS);
     assert.equal(await list(), whole, damage);
   }
-  // What others do elsewhere, or without effect, repairs nothing.
+  // Changes to other tables, and changes that have no effect, trigger no repair.
   kept.note();
   lab.nft(netns, 'add table inet other\nadd element inet kept some { 192.0.2.50 }');
   assert.equal(await list(), whole);
@@ -124,7 +125,7 @@ test('a rule, an element or a flag that others change is back at once', async (t
   assert.equal(kept.repairs, 2 * damages.length + 1);
 });
 
-test('the table of the last run stays until the full state is known', async (t) => {
+test("the previous run's nftables table is kept until the initial sync completes", async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   const netns = lab.addNetns('kept');
@@ -141,7 +142,7 @@ test('the table of the last run stays until the full state is known', async (t) 
   second.rules.handleChange();
   assert.equal(second.rules.phase, 'waiting');
   assert.match(await elements(), /192\.0\.2\.50/);
-  // Without any, what holds at the start is laid.
+  // If the table is missing, the startup rules are applied.
   lab.nft(netns, 'delete table inet kept');
   await waitFor('start rules', LIMIT_MS, async () => (await elements()).includes('192.0.2.99'));
   second.rules.handleSynced();

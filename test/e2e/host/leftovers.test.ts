@@ -1,7 +1,7 @@
 /**
- * What we leave on a host is recognised: everything in the list of leftovers is disturbed as other
- * programs do it, and is there exactly once again. After a reset the host is as it was before the
- * launch, so what is written without being in the list fails here, too.
+ * Tests that Weave Net recognises everything that it installs on a host. Each item is modified as
+ * other programs would modify it, and must then be restored exactly once. After a reset the host
+ * must match its state before launch, which also catches items that the cleanup list omits.
  *
  * @tools iptables
  */
@@ -18,7 +18,7 @@ import { waitFor } from '../../support/wait.js';
 const REPAIR_MS = 8_000;
 const CLEAN_UP = join(projectRoot, 'dist/router/clean-up-main.js');
 
-/** A machine with files, processes and network of its own, and a firewall that drops by default. */
+/** Sets up a host with private files, processes and network, and a default-deny firewall. */
 const SET_UP = `
   mount --make-rprivate / && mount -t sysfs none /sys
   cp -a /etc /tmp/etc-$$ && mount -t tmpfs none /etc
@@ -39,7 +39,7 @@ const SET_UP = `
   iptables -P INPUT DROP
 `;
 
-/** All that a program can leave, without counters, and without our own folders. */
+/** Commands that snapshot the host's state, excluding counters and Weave Net's own directories. */
 const STATE = [
   'ip -o link | sed -E "s/^[0-9]+: //; s/@if[0-9]+//; s/(qlen|state) [^ ]+//g"',
   'ip -o addr | sed -E "s/^[0-9]+: //; s/valid_lft.*//"',
@@ -53,11 +53,11 @@ const STATE = [
 
 const ROUTES = '(ip route show dev weave; ip -6 route show dev weave root fd00::/8) | sort';
 const TEXTS = '$(ls /etc/hosts /etc/netns/blue/resolv.conf 2> /dev/null || true)';
-/** Our rules for routing as arguments of `ip rule add`, without who has made them. */
+/** Prints Weave Net's routing rules as arguments for `ip rule add`, without their `proto` tag. */
 const OWN_RULES = (priority: string) =>
   `ip rule | sed -nE 's/^327(6[2-5]):(.*) proto 87/priority ${priority}\\1 \\2/p'`;
 
-/** Each changes all leftovers that it can. */
+/** Scripts that modify the installed state in the ways that other programs do. */
 const DISTURBANCES: Readonly<Record<string, string>> = {
   'saved and restored': `
     for tool in iptables ip6tables; do
@@ -121,7 +121,10 @@ class Machine {
     (await this.run(`${process.execPath} ${CLEAN_UP}`)).trimEnd().split('\n').sort();
 }
 
-/** A host for which others route has no rules for its answers, so there are two kinds of hosts. */
+/**
+ * The kinds of state expected after each attach command. A host that acts as a gateway has no reply
+ * routing rules, so both cases are needed.
+ */
 const WORKLOADS = {
   'attach blue': ['interfaces', 'nftables', 'rules in', 'lines in', 'resolv.conf', 'CNI'],
   'attach 10.2.1.1/24 blue': ['interfaces', 'nftables', 'rules in', 'lines in', 'routes', 'CNI'],
@@ -144,7 +147,7 @@ async function launch(
 }
 
 for (const [attach, kinds] of Object.entries(WORKLOADS)) {
-  test(`after "${attach}" all that we leave survives other programs, but no reset`, async (t) => {
+  test(`host state from "weave ${attach}" is repaired after external changes and removed by reset`, async (t) => {
     const tools = ['iptables-save', 'ip6tables-save', 'unshare', 'nsenter', 'sysctl'];
     if (!requireTun(t) || !requireNetns(t) || !tools.every((tool) => requireTool(t, tool))) return;
     const machine = await Machine.boot(t);
@@ -174,7 +177,7 @@ for (const [attach, kinds] of Object.entries(WORKLOADS)) {
     await machine.weave('reset');
     assert.deepEqual(await machine.leftovers(), ['']);
 
-    // Nobody repairs anything.
+    // Reset must also recognise modified state when no router is running to repair it.
     await launch(machine, attach, kinds);
     const pid = await machine.weave("report -f '{{.WeaveNet.Process.Pid}}'");
     await machine.run(`kill -KILL ${pid}`);

@@ -19,7 +19,7 @@ const PRELUDE = `
     grep weave /etc/hosts; nft list tables; ip -o link | grep -v ' lo:\\| eth[01]@'; true
   }`;
 
-/** Runs a script on a new host. @returns its output, split at the lines that `echo ==` prints. */
+/** Runs a script on a new host. Returns its output, split at each line printed by `echo ==`. */
 async function onNewHost(script: string, env: Record<string, string> = {}): Promise<string[]> {
   const argv = [...UNSHARE.split(' '), 'sh', '-c', `exec 2>&1; ${PRELUDE}\n${script}`];
   const { stdout } = await run(argv, {
@@ -83,44 +83,53 @@ const BROKEN_HOSTS = {
 } as const;
 
 for (const [missing, [breakHost, advice]] of Object.entries(BROKEN_HOSTS)) {
-  e2e(`a start without ${missing} explains the fix and leaves nothing`, ['setpriv'], async () => {
-    const outputs = await onNewHost(`${breakHost}
+  e2e(
+    `starting without ${missing} prints the fix and leaves the host unchanged`,
+    ['setpriv'],
+    async () => {
+      const outputs = await onNewHost(`${breakHost}
       npm start --mtu=1300; echo "exit $?"; echo ==
       $AS "$NODE" dist/cli/weave.js launch --password=a-long-password; echo "exit $?"; echo ==
       $AS "$NODE" dist/cli/weave.js join 192.0.2.1 < /dev/null; echo "exit $?"; echo ==
       $AS "$NODE" dist/router/main.js; echo "exit $?"; echo ==
       traces`);
-    assert.equal(outputs.pop(), '');
-    assert.equal(outputs.length, 4);
-    for (const output of outputs) {
-      assert.match(output, advice);
-      assert.match(output, /^exit 1$/m);
-    }
-  });
+      assert.equal(outputs.pop(), '');
+      assert.equal(outputs.length, 4);
+      for (const output of outputs) {
+        assert.match(output, advice);
+        assert.match(output, /^exit 1$/m);
+      }
+    },
+  );
 }
 
-e2e('npm start with a wrong option leaves no password file', ['unshare'], async () => {
+e2e('npm start with an unknown option leaves no password file behind', ['unshare'], async () => {
   const [output, traces] = await onNewHost('npm start --no-such-option; echo ==; traces');
   assert.match(`${output}`, /unknown option/);
   assert.equal(traces, '');
 });
 
-e2e('the unprivileged demo serves its dashboard and leaves nothing', ['setpriv'], async (_, t) => {
-  // Root without CAP_NET_ADMIN takes the path of an ordinary user, but can read any checkout.
-  const unprivileged = ['setpriv', '--bounding-set=-net_admin,-sys_admin'];
-  if ((await run([...unprivileged, 'unshare', '-Urn', 'true'])).code !== 0) {
-    return t.skip('needs unprivileged user namespaces');
-  }
-  const fetchPage = "fetch('http://127.0.0.1:6782/status').then((r) => r.text()).then(console.log)";
-  const [demo, page, ended, traces] = await onNewHost(`mkfifo /run/output
+e2e(
+  'the unprivileged demo serves its dashboard and cleans up on exit',
+  ['setpriv'],
+  async (_, t) => {
+    // Root without CAP_NET_ADMIN follows the unprivileged code path, but can still read the checkout.
+    const unprivileged = ['setpriv', '--bounding-set=-net_admin,-sys_admin'];
+    if ((await run([...unprivileged, 'unshare', '-Urn', 'true'])).code !== 0) {
+      return t.skip('needs unprivileged user namespaces');
+    }
+    const fetchPage =
+      "fetch('http://127.0.0.1:6782/status').then((r) => r.text()).then(console.log)";
+    const [demo, page, ended, traces] = await onNewHost(`mkfifo /run/output
     ${unprivileged.join(' ')} "$NODE" deploy/bootstrap.mjs start --demo --keep > /run/output &
     sed '/Ctrl+C/q' /run/output; rm /run/output; echo ==
     "$NODE" -e "${fetchPage}"; echo ==
     kill -TERM $!; wait $!; echo "exit $?"; echo ==
     traces; grep -ls weaver /proc/[0-9]*/comm`);
-  assert.match(`${demo}`, /established encrypted[\s\S]*^Throughput: +[1-9]\d* Mbit\/s/m);
-  assert.match(`${demo}`, /^Dashboard: +http:\/\/127\.0\.0\.1:6782$/m);
-  assert.match(`${page}`, /Peers: 2 /);
-  assert.equal(ended, 'exit 0\n');
-  assert.equal(traces, '');
-});
+    assert.match(`${demo}`, /established encrypted[\s\S]*^Throughput: +[1-9]\d* Mbit\/s/m);
+    assert.match(`${demo}`, /^Dashboard: +http:\/\/127\.0\.0\.1:6782$/m);
+    assert.match(`${page}`, /Peers: 2 /);
+    assert.equal(ended, 'exit 0\n');
+    assert.equal(traces, '');
+  },
+);

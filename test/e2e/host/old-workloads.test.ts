@@ -1,12 +1,12 @@
 /**
- * A workload that has run for long looks like one attached a minute ago: after each event in the
- * life of a host, old workloads of all kinds are compared with new ones.
+ * Tests that existing workloads are kept up to date. After each host event, a long-running workload
+ * of each kind must have the same network configuration as a newly attached one.
  *
  *   [h1: one of each kind] ──┐
  *   [h2: far]              ──┼── switch     h1 runs alone at first, and joins the others later
  *   [h3]                   ──┘
  *
- * A new kind of workload, or a new event, is one more entry of the lists below.
+ * To cover a new kind of workload or event, add an entry to KINDS or EVENTS.
  *
  * @tools docker iptables
  */
@@ -22,28 +22,30 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
 
 const RANGE = '10.36.0.0/16';
-/** Hosts of the network that h1 joins have these, too. */
+/** Number of addresses already allocated in the network that h1 joins, which forces renumbering. */
 const FIRST_ADDRESSES = 4;
 const SETTLE_MS = 4_000;
 
 interface Sample {
-  /** Path of its namespace. A container has another one after each start. */
+  /**
+   * Returns the path of the workload's network namespace, which changes when a container restarts.
+   */
   netns(): string | Promise<string>;
-  /** In words of a shell inside. */
+  /** The interface name, as a shell expression that is evaluated inside the workload. */
   readonly interfaceName: string;
-  /** As users know it. */
+  /** The name that identifies the workload in `weave` commands. */
   readonly name: string;
-  /** File with the name servers that its programs ask; it may be missing. */
+  /** Path of the workload's resolv.conf, which may not exist. */
   readonly resolvers: string;
   end(): Promise<unknown>;
 }
 
-class Stage {
+class Fixture {
   readonly lab: Lab;
   readonly host: Host;
   readonly others: readonly [Host, Host];
   #count = 0;
-  /** null: the host has no Docker. */
+  /** The host's Docker daemon, or null if it has none. */
   docker: DockerHost | null = null;
   options: Record<string, readonly string[]> = { range: ['--ipalloc-range', RANGE] };
   password: string | null = null;
@@ -64,7 +66,7 @@ class Stage {
     return this.password === null ? { args } : { args, password: this.password };
   }
 
-  /** With other settings. */
+  /** Restarts the router with the given options changed. */
   async restart(changed: Readonly<Record<string, readonly string[]>> = {}): Promise<void> {
     this.options = { ...this.options, ...changed };
     await this.host.stopRouter();
@@ -78,14 +80,14 @@ class Stage {
     return { ...named(name), interfaceName: 'ethwe', end };
   }
 
-  /** @param options of `docker run`. */
+  /** Starts a container, passing `options` to `docker run`. */
   async container(interfaceName: string, ...options: readonly string[]): Promise<Sample> {
     const docker = this.docker as DockerHost;
     const name = this.label();
     await docker.run(name, ...options);
     return {
       netns: async () => `/proc/${await docker.pidOf(name)}/ns/net`,
-      // Its engine writes what `docker run` was told into its resolv.conf.
+      // Docker manages the container's resolv.conf, so that file is not compared.
       interfaceName,
       name,
       resolvers: '',
@@ -100,13 +102,13 @@ const named = (name: string): Pick<Sample, 'netns' | 'name' | 'resolvers'> => ({
   resolvers: `/etc/netns/${name}/resolv.conf`,
 });
 
-const KINDS: Readonly<Record<string, (stage: Stage) => Promise<Sample>>> = {
-  'a network namespace': (stage) => stage.attach(),
-  'with a name': (stage) => stage.attach('--name', `named${stage.label()}`),
-  'with an address of its own': (stage) => {
-    return stage.attach(`10.36.200.${stage.label().slice(1)}/16`);
+const KINDS: Readonly<Record<string, (fixture: Fixture) => Promise<Sample>>> = {
+  'a network namespace': (fixture) => fixture.attach(),
+  'with a name': (fixture) => fixture.attach('--name', `named${fixture.label()}`),
+  'with an address of its own': (fixture) => {
+    return fixture.attach(`10.36.200.${fixture.label().slice(1)}/16`);
   },
-  'without a gateway': (stage) => stage.attach('--no-gateway'),
+  'without a gateway': (fixture) => fixture.attach('--no-gateway'),
   'a process': async ({ lab, host }) => {
     const sleep = ['unshare', '--net', 'sleep', '3000'];
     const program = lab.start(host.netns, sleep, { label: 'process' });
@@ -123,9 +125,9 @@ const KINDS: Readonly<Record<string, (stage: Stage) => Promise<Sample>>> = {
     const name = `${program.pid}`;
     return { netns: () => netns, interfaceName: 'ethwe', name, resolvers: '', end };
   },
-  'a pod': async (stage) => {
-    const runtime = new CniRuntime(stage.host);
-    const pod = runtime.pod(stage.label());
+  'a pod': async (fixture) => {
+    const runtime = new CniRuntime(fixture.host);
+    const pod = runtime.pod(fixture.label());
     await runtime.ok('ADD', pod);
     const end = (): Promise<unknown> => runtime.ok('DEL', pod);
     return { ...named(pod.netns), interfaceName: 'eth0', end };
@@ -133,29 +135,32 @@ const KINDS: Readonly<Record<string, (stage: Stage) => Promise<Sample>>> = {
 };
 
 const CONTAINERS: typeof KINDS = {
-  'a container': async (stage) => {
-    const container = await stage.container('ethwe');
-    await stage.host.weaveOk('attach', container.name);
+  'a container': async (fixture) => {
+    const container = await fixture.container('ethwe');
+    await fixture.host.weaveOk('attach', container.name);
     return container;
   },
-  // An engine counts on when it connects a container again.
-  'a container on a Docker network': (stage) =>
-    stage.container('$(ip -o link | grep -o "ethwe[0-9]")', '--net=weave'),
+  // Docker increments the interface number each time it reconnects a container.
+  'a container on a Docker network': (fixture) =>
+    fixture.container('$(ip -o link | grep -o "ethwe[0-9]")', '--net=weave'),
 };
 
 const NO_IPV6 = 'workloads get no IPv6 addresses';
-const OTHER_IPV6 = 'they get other ones';
+const OTHER_IPV6 = 'the IPv6 range changes';
 const MOVED = 'the host gets another address';
 const HIDDEN = 'the host is hidden';
-const JOINED = 'it joins a network';
-/** Kubernetes or an engine has told others of the addresses, which can't change any more. */
-const KEPT: Readonly<Record<string, readonly string[]>> = {
+const JOINED = 'the host joins a network';
+/**
+ * Events to skip for each kind of workload, because Kubernetes or Docker has already published its
+ * addresses.
+ */
+const SKIPPED_EVENTS: Readonly<Record<string, readonly string[]>> = {
   'a pod': [NO_IPV6, OTHER_IPV6],
   'a container on a Docker network': [OTHER_IPV6],
 };
 
-const EVENTS: Readonly<Record<string, (stage: Stage) => Promise<unknown>>> = {
-  'the router starts anew': (stage) => stage.restart(),
+const EVENTS: Readonly<Record<string, (fixture: Fixture) => Promise<unknown>>> = {
+  'the router restarts': (fixture) => fixture.restart(),
   'another router takes over': async ({ host, routerOptions }) => {
     const before = host.router;
     const args = [...(routerOptions.args ?? []), '--take-over'];
@@ -170,7 +175,7 @@ const EVENTS: Readonly<Record<string, (stage: Stage) => Promise<unknown>>> = {
     await host.weaveOk('expose', '10.36.100.1/16');
     await host.weaveOk('hide', `${before[0]}/16`);
   },
-  'frames may be longer': (stage) => stage.restart({ mtu: ['--mtu', '1390'] }),
+  'the MTU is increased': (fixture) => fixture.restart({ mtu: ['--mtu', '1390'] }),
   'the bridge is deleted': async ({ lab, host }) => {
     lab.ip(host.netns, ['link del weave']);
     await waitFor('a new one', 20_000, async () => {
@@ -178,21 +183,21 @@ const EVENTS: Readonly<Record<string, (stage: Stage) => Promise<unknown>>> = {
     });
   },
   [HIDDEN]: ({ host }) => host.weaveOk('hide'),
-  'and has an address again': ({ host }) => host.weaveOk('expose', '10.36.100.2/16'),
-  'it forwards IPv6': async ({ lab, host }) => {
+  'the host is exposed again': ({ host }) => host.weaveOk('expose', '10.36.100.2/16'),
+  'IPv6 forwarding is enabled': async ({ lab, host }) => {
     lab.sysctl(host.netns, 'net/ipv6/conf/all/forwarding', '1');
   },
-  [NO_IPV6]: (stage) => stage.restart({ ipv6: ['--ipalloc-range6', ''] }),
-  [OTHER_IPV6]: (stage) => stage.restart({ ipv6: ['--ipalloc-range6', 'fd11::/64'] }),
-  'they get those of the network': (stage) => stage.restart({ ipv6: [] }),
-  'names are off': (stage) => stage.restart({ names: ['--no-dns'] }),
-  'names are on, in another domain': (stage) => {
-    return stage.restart({ names: ['--dns-domain', 'other.test.'] });
+  [NO_IPV6]: (fixture) => fixture.restart({ ipv6: ['--ipalloc-range6', ''] }),
+  [OTHER_IPV6]: (fixture) => fixture.restart({ ipv6: ['--ipalloc-range6', 'fd11::/64'] }),
+  'the default IPv6 range is restored': (fixture) => fixture.restart({ ipv6: [] }),
+  'DNS is disabled': (fixture) => fixture.restart({ names: ['--no-dns'] }),
+  'DNS is enabled with another domain': (fixture) => {
+    return fixture.restart({ names: ['--dns-domain', 'other.test.'] });
   },
-  'names as before': (stage) => stage.restart({ names: [] }),
-  'it gets a password': async (stage) => {
-    stage.password = PASSWORD;
-    await stage.restart();
+  'the DNS domain is restored': (fixture) => fixture.restart({ names: [] }),
+  'a password is set': async (fixture) => {
+    fixture.password = PASSWORD;
+    await fixture.restart();
   },
   [JOINED]: async ({ host, others: [other] }) => {
     await host.weaveOk('connect', other.address);
@@ -200,13 +205,16 @@ const EVENTS: Readonly<Record<string, (stage: Stage) => Promise<unknown>>> = {
   },
 };
 
-/** Containers start slowly, so only some of the others are among them. */
-const EVENTS_OF_ENGINES: typeof EVENTS = {
-  'the engine starts anew': async ({ docker }) => {
+/**
+ * Events for the container test. It includes only some of the host events, because containers start
+ * slowly.
+ */
+const CONTAINER_EVENTS: typeof EVENTS = {
+  'Docker restarts': async ({ docker }) => {
     await docker?.stop();
     await docker?.start();
   },
-  'the containers start anew': async ({ docker }) => {
+  'the containers restart': async ({ docker }) => {
     await docker?.ok('restart', '-t', '0', ...(await docker.ok('ps', '-q')).split('\n'));
   },
   ...Object.fromEntries(
@@ -214,10 +222,13 @@ const EVENTS_OF_ENGINES: typeof EVENTS = {
   ),
 };
 
-/** All that programs in a workload notice of its network, without what differs between any two. */
-async function profileOf(stage: Stage, sample: Sample): Promise<string> {
+/**
+ * Returns the workload's network configuration as text, with its own addresses and name replaced by
+ * placeholders.
+ */
+async function describeNetwork(fixture: Fixture, sample: Sample): Promise<string> {
   const { interfaceName, resolvers } = sample;
-  const { lab, host } = stage;
+  const { lab, host } = fixture;
   const script = [
     `ip -o addr show dev ${interfaceName} scope global; ip -o link show dev ${interfaceName}`,
     'ip route',
@@ -242,7 +253,8 @@ async function profileOf(stage: Stage, sample: Sample): Promise<string> {
     ...[routes, routes6].flatMap((lines) =>
       lines
         .split('\n')
-        // Interfaces of the engine have other addresses.
+        // Strip the details of routes on other interfaces, whose addresses differ between
+        // containers.
         .map((line) => line.replace(/ dev (?!ethwe)\S+ .*/, '').trim())
         .sort(),
     ),
@@ -259,23 +271,23 @@ async function profileOf(stage: Stage, sample: Sample): Promise<string> {
 }
 
 async function compareAll(
-  stage: Stage,
+  fixture: Fixture,
   kinds: typeof KINDS,
   events: typeof EVENTS,
   t: TestContext,
 ): Promise<void> {
   const old = new Map<string, Sample>();
-  for (const [kind, attach] of Object.entries(kinds)) old.set(kind, await attach(stage));
+  for (const [kind, attach] of Object.entries(kinds)) old.set(kind, await attach(fixture));
   const differences: string[] = [];
-  for (const [event, happen] of Object.entries(events)) {
-    await happen(stage);
+  for (const [event, trigger] of Object.entries(events)) {
+    await trigger(fixture);
     const compare = async ([kind, attach]: [string, (typeof KINDS)[string]]): Promise<void> => {
-      if (KEPT[kind]?.includes(event)) return;
-      const fresh = await attach(stage);
+      if (SKIPPED_EVENTS[kind]?.includes(event)) return;
+      const fresh = await attach(fixture);
       let [was, is] = ['', ''];
       const isSame = async (): Promise<boolean> => {
-        was = await profileOf(stage, old.get(kind) as Sample);
-        is = await profileOf(stage, fresh);
+        was = await describeNetwork(fixture, old.get(kind) as Sample);
+        is = await describeNetwork(fixture, fresh);
         return was === is;
       };
       await waitFor('equality', SETTLE_MS, isSame).catch(() => {
@@ -289,8 +301,8 @@ async function compareAll(
   assert.deepEqual(differences, []);
 }
 
-/** Two hosts are a network already. */
-async function prepare(lab: Lab): Promise<Stage> {
+/** Starts a network on h2 and h3, which h1 joins later. */
+async function prepare(lab: Lab): Promise<Fixture> {
   const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
   const [host, other, third] = hosts;
   lab.sysctl(host.netns, 'net/ipv4/ip_forward', '1');
@@ -299,27 +311,35 @@ async function prepare(lab: Lab): Promise<Stage> {
   await other.startRouter(options);
   for (let n = 0; n < FIRST_ADDRESSES; n++) await other.weaveOk('attach', lab.addNetns(`far${n}`));
   await third.startRouter({ ...options, peers: [other.address] });
-  return new Stage(lab, hosts);
+  return new Fixture(lab, hosts);
 }
 
-e2e('old workloads look like new ones, whatever happens to their host', [], async (lab, t) => {
-  const stage = await prepare(lab);
-  await stage.host.startRouter(stage.routerOptions);
-  await compareAll(stage, KINDS, EVENTS, t);
-});
+e2e(
+  'existing workloads are configured like new ones after each host reconfiguration',
+  [],
+  async (lab, t) => {
+    const fixture = await prepare(lab);
+    await fixture.host.startRouter(fixture.routerOptions);
+    await compareAll(fixture, KINDS, EVENTS, t);
+  },
+);
 
-e2e('old containers do, too, whatever happens to their engine', [], async (lab, t) => {
-  const stage = await prepare(lab);
-  const body = async (docker: DockerHost): Promise<void> => {
-    stage.docker = docker;
-    stage.password = PASSWORD;
-    stage.options['docker'] = docker.routerArgs;
-    await stage.host.startRouter(stage.routerOptions);
-    await waitForNetwork(docker);
-    await compareAll(stage, CONTAINERS, EVENTS_OF_ENGINES, t);
-  };
-  await DockerHost.with(t, stage.host, body, { hasBridge: true });
-});
+e2e(
+  'existing containers are configured like new ones after Docker restarts and host changes',
+  [],
+  async (lab, t) => {
+    const fixture = await prepare(lab);
+    const body = async (docker: DockerHost): Promise<void> => {
+      fixture.docker = docker;
+      fixture.password = PASSWORD;
+      fixture.options['docker'] = docker.routerArgs;
+      await fixture.host.startRouter(fixture.routerOptions);
+      await waitForNetwork(docker);
+      await compareAll(fixture, CONTAINERS, CONTAINER_EVENTS, t);
+    };
+    await DockerHost.with(t, fixture.host, body, { hasBridge: true });
+  },
+);
 
 const waitForNetwork = (docker: DockerHost): Promise<true> =>
   waitFor('the network weave', 20_000, async () => {

@@ -1,6 +1,6 @@
 /**
- * One host in a network namespace of its own, with workloads in further ones, for the tests of
- * host. The test process stays where it is; the tools it starts go inside.
+ * Test fixture for host networking: one host and its workloads, each in a separate network
+ * namespace. The test process stays in its own namespace, and runs commands inside the others.
  */
 import { execFile } from 'node:child_process';
 import type { TestContext } from 'node:test';
@@ -27,7 +27,7 @@ export const PEER_MAC = '82:00:00:00:00:01';
 
 let rigs = 0;
 
-/** With what connects workloads, as compose.ts puts them together. */
+/** A HostNetwork with the components that attach workloads, wired together as in compose.ts. */
 export class RigNetwork extends HostNetwork {
   readonly weaveAttach: WeaveAttach;
   readonly pods: PodNetwork;
@@ -43,10 +43,10 @@ export class RigNetwork extends HostNetwork {
 }
 
 export class HostRig {
-  /** Log lines of all networks of this rig: level, text and fields. */
+  /** Log lines from all of this fixture's networks, formatted as level, message and fields. */
   readonly logged: string[] = [];
   readonly host: string;
-  /** Of the routers from now on; null: IPv4 only. */
+  /** The IPv6 range for networks created after it is set, or null for IPv4 only. */
   ipv6Range: Cidr | null = null;
   readonly #prefix: string;
   readonly #netns: string[] = [];
@@ -59,7 +59,7 @@ export class HostRig {
     info: this.#logAt('info'),
     debug: this.#logAt('debug'),
   };
-  /** What `weave status` would show. */
+  /** The warnings that `weave status` would show. */
   readonly health = newHealth(this.#log);
 
   private constructor(prefix: string) {
@@ -75,7 +75,7 @@ export class HostRig {
     return rig;
   }
 
-  /** @returns the full name. */
+  /** Creates a network namespace, and returns its full name. */
   async addNetns(label: string): Promise<string> {
     const name = `${this.#prefix}-${label}`;
     await run('ip', 'netns', 'add', name);
@@ -84,7 +84,7 @@ export class HostRig {
     return name;
   }
 
-  /** A router's view of the host, as a freshly started router has it. */
+  /** Creates a HostNetwork as a newly started router would, without setting it up. */
   network(
     options: Partial<HostNetworkOptions> = {},
     engineSockets: readonly string[] = [],
@@ -116,7 +116,7 @@ export class HostRig {
     return network;
   }
 
-  /** The routers that ran before have ended. */
+  /** Simulates a router restart by stopping all earlier networks and setting up a new one. */
   async up(options: Partial<HostNetworkOptions> = {}): Promise<RigNetwork> {
     await this.end();
     const network = this.network(options);
@@ -124,7 +124,7 @@ export class HostRig {
     return network;
   }
 
-  /** All routers end, and leave everything as it is. */
+  /** Stops all networks, leaving their interfaces and rules in place. */
   async end(): Promise<void> {
     for (const { filter } of this.#networks) await filter.stop();
   }
@@ -144,7 +144,7 @@ export class HostRig {
     return run('ip', 'netns', 'exec', netns, ...argv);
   }
 
-  /** @returns whether one of two pings came back. */
+  /** Sends two pings, and returns whether at least one was answered. */
   async pings(netns: string, address: string): Promise<boolean> {
     try {
       await this.inside(netns, 'ping', '-n', '-c2', '-i0.2', '-W1', address);
@@ -154,14 +154,17 @@ export class HostRig {
     }
   }
 
-  /** Addresses of one interface with prefix, in the kernel's order. */
+  /** Returns the interface's global addresses in CIDR notation, in kernel order. */
   async addresses(netns: string, device: string, family: 4 | 6 = 4): Promise<string[]> {
     const only = [`-${family}`, 'addr', 'show', 'dev', device, 'scope', 'global'];
     const text = await run('ip', '-n', netns, '-o', ...only);
     return [...text.matchAll(/inet6? (\S+)/g)].map((match) => match[1] as string);
   }
 
-  /** Tables in the order of their names, without elements of sets, which the kernel adds to. */
+  /**
+   * Returns the nftables ruleset sorted by table. Set elements are omitted, because the kernel adds
+   * some dynamically.
+   */
   async rules(netns = this.host): Promise<string> {
     const listing = await this.inside(netns, 'nft', '--terse', 'list', 'ruleset');
     return listing
@@ -177,7 +180,7 @@ export class HostRig {
   }
 }
 
-/** @param stored as the last run has left it. */
+/** Returns an in-memory exposure store that initially contains `stored`. */
 export function memoryStore(stored: readonly ExposureRecord[] | null): ExposureStore {
   let exposures = stored;
   return {
@@ -188,7 +191,7 @@ export function memoryStore(stored: readonly ExposureRecord[] | null): ExposureS
   };
 }
 
-/** @returns what it printed. @throws with its error text */
+/** Runs a program and returns its stdout. Throws if the program fails. */
 export async function run(program: string, ...args: string[]): Promise<string> {
   const { stdout } = await execute(program, args, {
     timeout: patient(TOOL_TIMEOUT_MS),
@@ -197,7 +200,7 @@ export async function run(program: string, ...args: string[]): Promise<string> {
   return stdout;
 }
 
-/** For `assert.rejects`: an error with this code. */
+/** Returns an `assert.rejects` validator that requires this error code. */
 export function hasCode(code: string): (error: unknown) => boolean {
   return (error) => {
     const actual = (error as { code?: unknown }).code;

@@ -1,6 +1,6 @@
 /**
- * Hosts that ask for addresses before anybody has divided the range, as the README starts them, and
- * clusters that were formed apart. `IPAM_STARTS` sets how often the first is repeated.
+ * Tests allocation before the IPAM ring exists, and the merging of networks that were started
+ * separately. `IPAM_STARTS` sets how many times the first test is repeated.
  */
 import assert from 'node:assert/strict';
 import { e2e } from '../../support/e2e.js';
@@ -22,7 +22,7 @@ const EACH = 100;
 const args = ['--ipalloc-range', '10.36.0.0/16'];
 
 for (let round = 1; round <= STARTS; round++) {
-  const name = `three hosts start and ask for ${EACH} addresses each at once, round ${round}`;
+  const name = `three hosts that start together each allocate ${EACH} distinct addresses (round ${round})`;
   e2e(name, [], async (lab) => {
     const { hosts } = switchedHosts(lab, 3);
     const [first] = hosts as [Host];
@@ -35,38 +35,42 @@ for (let round = 1; round <= STARTS; round++) {
   });
 }
 
-e2e('two hosts formed apart are connected while they allocate', [], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  for (const host of [h1, h2]) await host.startRouter({ args });
-  // Both found a ring of their own and give the same address.
-  assert.equal(await allocate(h1, 'before-1'), await allocate(h2, 'before-2'));
-  const load = keepAllocating([h1, h2]);
-  const { given } = load;
-  await h1.weaveOk('connect', h2.address);
-  await Promise.all([h1.waitEstablished(h2), h2.waitEstablished(h1)]);
-  const metMs = performance.now();
-  await waitFor('one division', 30_000, async () => {
-    const [ours, theirs] = await Promise.all([sharesOn(h1), sharesOn(h2)]);
-    return JSON.stringify(ours.sort(byPeer)) === JSON.stringify(theirs.sort(byPeer));
-  });
-  await waitFor('some more addresses', 30_000, async () => {
-    return given.filter(({ askedMs }) => askedMs > metMs).length >= 50;
-  });
-  await load.stop();
-  const late = new Set(given.filter(({ askedMs }) => askedMs > metMs).map(({ cidr }) => cidr));
-  for (const cidr of late) {
-    assert.equal(given.filter((other) => other.cidr === cidr).length, 1, `${cidr} given again`);
-  }
-  for (const [host, ident, other] of [
-    [h1, 'before-1', 'before-2'],
-    [h2, 'before-2', 'before-1'],
-  ] as const) {
-    const text = new RegExp(`in use twice: here by ${ident}, and at .* by ${other}`);
-    await waitFor(`the duplicate on ${host.label}`, 30_000, async () =>
-      (await findings(host)).some((finding) => text.test(finding)),
-    );
-    assert.match(await ipamSummary(host), /^addresses conflict with /);
-  }
-});
+e2e(
+  'two separately started hosts merge their IPAM rings while allocating, and report duplicates',
+  [],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    for (const host of [h1, h2]) await host.startRouter({ args });
+    // Each host creates its own ring, so both allocate the same address.
+    assert.equal(await allocate(h1, 'before-1'), await allocate(h2, 'before-2'));
+    const load = keepAllocating([h1, h2]);
+    const { given } = load;
+    await h1.weaveOk('connect', h2.address);
+    await Promise.all([h1.waitEstablished(h2), h2.waitEstablished(h1)]);
+    const metMs = performance.now();
+    await waitFor('one division', 30_000, async () => {
+      const [ours, theirs] = await Promise.all([sharesOn(h1), sharesOn(h2)]);
+      return JSON.stringify(ours.sort(byPeer)) === JSON.stringify(theirs.sort(byPeer));
+    });
+    await waitFor('some more addresses', 30_000, async () => {
+      return given.filter(({ askedMs }) => askedMs > metMs).length >= 50;
+    });
+    await load.stop();
+    const late = new Set(given.filter(({ askedMs }) => askedMs > metMs).map(({ cidr }) => cidr));
+    for (const cidr of late) {
+      assert.equal(given.filter((other) => other.cidr === cidr).length, 1, `${cidr} given again`);
+    }
+    for (const [host, ident, other] of [
+      [h1, 'before-1', 'before-2'],
+      [h2, 'before-2', 'before-1'],
+    ] as const) {
+      const text = new RegExp(`in use twice: here by ${ident}, and at .* by ${other}`);
+      await waitFor(`the duplicate on ${host.label}`, 30_000, async () =>
+        (await findings(host)).some((finding) => text.test(finding)),
+      );
+      assert.match(await ipamSummary(host), /^addresses conflict with /);
+    }
+  },
+);
 
 const byPeer = (a: { peer: string }, b: { peer: string }): number => (a.peer < b.peer ? -1 : 1);

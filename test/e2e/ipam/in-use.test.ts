@@ -1,6 +1,6 @@
 /**
- * Addresses that somebody uses already, whatever the allocators know: set by hand, fixed on two
- * hosts, or while the allocator is off.
+ * Tests detection of addresses that are in use without IPAM's knowledge: configured manually,
+ * requested statically on two hosts, or assigned while IPAM is disabled.
  *
  *   w1 ── [h1] ── [h2] ── w2
  */
@@ -15,37 +15,44 @@ import { waitFor } from '../../support/wait.js';
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
 const FIXED = '10.99.0.7/24';
 
-e2e('an address that was set by hand is not handed out, on any host', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  await startMesh(hosts, { args: ARGS });
-  const w1 = await Workload.attach(h1, 'w1', FIXED);
-  const w2 = await Workload.attach(h2, 'w2', '10.99.0.8/24');
-  await waitFor('answer across hosts', 10_000, () => w1.reaches(w2.address));
-  // The first ones of both hosts.
-  const taken = ['10.36.0.1', '10.36.0.128'];
-  for (const address of taken) lab.ip(w1.netns, [`address add ${address}/24 dev ethwe`]);
-  const near = await Workload.join(h1, 'near');
-  assert.ok(!taken.includes(near.address), near.address);
-  const text = (await findings(h1)).join('\n');
-  assert.match(
-    text,
-    /10\.36\.0\.\d+ is excluded from allocation: the device with MAC .* is using it/,
-  );
-  assert.equal(await ipamSummary(h1), 'ready');
-  // The answer from another host may come too late on a busy machine: then it is shown.
-  const far = await Workload.join(h2, 'far');
-  const isLeftOut = !taken.includes(far.address);
-  await waitFor('word about it', 30_000, async () => {
-    const found = (await findings(h2)).join('\n');
-    return /MAC .* is using it|in use twice: here by .*far, and by an unmanaged device/.test(found);
-  });
-  const summary = await ipamSummary(h2);
-  assert.match(summary, isLeftOut ? /^ready$/ : /^addresses conflict with an unknown host/);
-});
+e2e(
+  'a manually configured address is skipped by IPAM or reported as a conflict',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { args: ARGS });
+    const w1 = await Workload.attach(h1, 'w1', FIXED);
+    const w2 = await Workload.attach(h2, 'w2', '10.99.0.8/24');
+    await waitFor('answer across hosts', 10_000, () => w1.reaches(w2.address));
+    // The first address that each host would allocate.
+    const taken = ['10.36.0.1', '10.36.0.128'];
+    for (const address of taken) lab.ip(w1.netns, [`address add ${address}/24 dev ethwe`]);
+    const near = await Workload.join(h1, 'near');
+    assert.ok(!taken.includes(near.address), near.address);
+    const text = (await findings(h1)).join('\n');
+    assert.match(
+      text,
+      /10\.36\.0\.\d+ is excluded from allocation: the device with MAC .* is using it/,
+    );
+    assert.equal(await ipamSummary(h1), 'ready');
+    // On a busy machine the remote ARP reply may arrive too late. In that case the conflict must be
+    // reported.
+    const far = await Workload.join(h2, 'far');
+    const isLeftOut = !taken.includes(far.address);
+    await waitFor('word about it', 30_000, async () => {
+      const found = (await findings(h2)).join('\n');
+      return /MAC .* is using it|in use twice: here by .*far, and by an unmanaged device/.test(
+        found,
+      );
+    });
+    const summary = await ipamSummary(h2);
+    assert.match(summary, isLeftOut ? /^ready$/ : /^addresses conflict with an unknown host/);
+  },
+);
 
 e2e(
-  'a fixed address is refused on a second host, unless it is meant as anycast',
+  'a static address that is in use on another host is refused unless --anycast is given',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
@@ -63,7 +70,7 @@ e2e(
       inside.stderr,
       /cannot use 10\.36\.0\.9\/24 as an anycast address.*10\.36\.0\.0\/24/,
     );
-    // Intended by one of them, and still so after a restart.
+    // No conflict is reported if one side uses --anycast, even after a restart.
     await h2.stopRouter();
     await h2.startRouter({ args: ARGS, peers: [h1.address] });
     await h1.waitEstablished(h2);
@@ -71,41 +78,53 @@ e2e(
   },
 );
 
-e2e('without the allocator the network itself is asked', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  await startMesh(hosts, { args: ['--ipalloc-range='] });
-  const w1 = await Workload.attach(h1, 'w1', FIXED);
-  const w2 = await Workload.attach(h2, 'w2', '10.99.0.8/24');
-  await waitFor('answer across hosts', 10_000, () => w2.reaches(w1.address));
-  // On a busy machine the answer may come too late once.
-  const refused = await waitFor('refusal', 60_000, async () => {
-    const answer = await h2.weave('attach', FIXED, w2.netns);
-    if (answer.code === 0) await h2.weaveOk('detach', FIXED, w2.netns);
-    return answer.code === 0 ? null : answer;
-  });
-  assert.match(refused.stderr, /10\.99\.0\.7\/24 is already in use by an interface with MAC /);
-  assert.equal(await h1.weaveOk('attach', FIXED, w1.netns), '10.99.0.7\n', 'its own it may have');
-  await h2.weaveOk('attach', FIXED, '--anycast', w2.netns);
-});
+e2e(
+  'with IPAM disabled, attach detects a duplicate address by probing the network',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { args: ['--ipalloc-range='] });
+    const w1 = await Workload.attach(h1, 'w1', FIXED);
+    const w2 = await Workload.attach(h2, 'w2', '10.99.0.8/24');
+    await waitFor('answer across hosts', 10_000, () => w2.reaches(w1.address));
+    // Retry, because the ARP reply may arrive too late on a busy machine.
+    const refused = await waitFor('refusal', 60_000, async () => {
+      const answer = await h2.weave('attach', FIXED, w2.netns);
+      if (answer.code === 0) await h2.weaveOk('detach', FIXED, w2.netns);
+      return answer.code === 0 ? null : answer;
+    });
+    assert.match(refused.stderr, /10\.99\.0\.7\/24 is already in use by an interface with MAC /);
+    assert.equal(await h1.weaveOk('attach', FIXED, w1.netns), '10.99.0.7\n', 'its own it may have');
+    await h2.weaveOk('attach', FIXED, '--anycast', w2.netns);
+  },
+);
 
-e2e('an address set by hand may move on, whatever restarts', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  await startMesh(hosts, { args: ARGS });
-  const w1 = await Workload.attach(h1, 'w1', FIXED);
-  const w2 = await Workload.attach(h2, 'w2', '10.99.0.8/24');
-  const moving = '10.36.0.77';
-  const move = async (host: Host, to: string, peers: readonly string[]): Promise<void> => {
-    lab.ip(to, [`addr add ${moving}/24 dev ethwe`]);
-    await host.stopRouter();
-    await host.startRouter({ args: ARGS, peers });
-    assert.ok((await ownedOn(host)).has(moving));
-  };
-  await move(h1, w1.netns, [h2.address]);
-  lab.ip(w1.netns, [`addr del ${moving}/24 dev ethwe`]);
-  await move(h2, w2.netns, [h1.address]);
-  await waitFor('release by the first host', 30_000, async () => !(await ownedOn(h1)).has(moving));
-  await waitFor('agreement', 30_000, async () => (await ipamSummary(h2)) === 'ready');
-  assert.ok((await ownedOn(h2)).has(moving));
-});
+e2e(
+  'a manually configured address can move to another host across router restarts',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { args: ARGS });
+    const w1 = await Workload.attach(h1, 'w1', FIXED);
+    const w2 = await Workload.attach(h2, 'w2', '10.99.0.8/24');
+    const moving = '10.36.0.77';
+    const move = async (host: Host, to: string, peers: readonly string[]): Promise<void> => {
+      lab.ip(to, [`addr add ${moving}/24 dev ethwe`]);
+      await host.stopRouter();
+      await host.startRouter({ args: ARGS, peers });
+      assert.ok((await ownedOn(host)).has(moving));
+    };
+    await move(h1, w1.netns, [h2.address]);
+    lab.ip(w1.netns, [`addr del ${moving}/24 dev ethwe`]);
+    await move(h2, w2.netns, [h1.address]);
+    await waitFor(
+      'release by the first host',
+      30_000,
+      async () => !(await ownedOn(h1)).has(moving),
+    );
+    await waitFor('agreement', 30_000, async () => (await ipamSummary(h2)) === 'ready');
+    assert.ok((await ownedOn(h2)).has(moving));
+  },
+);

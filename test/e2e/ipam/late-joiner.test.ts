@@ -1,5 +1,5 @@
 /**
- * A host that ran alone, with workloads, joins others: it gives its own other addresses first.
+ * Tests that a standalone host renumbers its conflicting workloads when it joins a network.
  *
  *   [h1: web]     ──┐
  *   [h2: client]  ──┼── switch
@@ -22,7 +22,7 @@ async function macOf(workload: Workload): Promise<string> {
 }
 
 e2e(
-  'workloads of a host that joins get other addresses, before any data flows',
+  'a joining host renumbers conflicting workloads before it forwards any traffic',
   [],
   async (lab) => {
     const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
@@ -40,7 +40,7 @@ e2e(
     assert.equal(blue.address, web.address);
     assert.ok(await other.reaches(blue.address));
 
-    // What the client learns of web's address from now on, answer by answer.
+    // Record every change to the client's neighbour table from now on.
     const seen = lab.start(client.netns, ['ip', 'monitor', 'neigh'], { label: 'neighbours' });
     const load = client.ping(web.address, { count: 300, intervalSeconds: 0.05 });
     await h3.weaveOk('connect', h1.address);
@@ -59,7 +59,7 @@ e2e(
     assert.ok(line !== undefined, `it says which: ${renumbered.join(', ')}`);
     const now = line.split(' ').at(-1) as string;
     await waitFor('blue at its new address', 10_000, () => client.reaches(now));
-    // Its way out follows this host's own address.
+    // The default route follows the host's new overlay address.
     const { stdout: routes } = await blue.exec(['ip', 'route', 'show', 'default']);
     const exposed = (await h3.weaveOk('expose')).trim();
     assert.match(routes, new RegExp(`via ${exposed.replaceAll('.', '\\.')} `));

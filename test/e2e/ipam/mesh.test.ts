@@ -1,5 +1,5 @@
 /**
- * One address range among three hosts: load, the loss of a host, a partition.
+ * Tests a shared IPAM range under load, after the loss of a host, and during a partition.
  *
  *   [h1] ──┐
  *   [h2] ──┼── switch
@@ -23,103 +23,118 @@ import { nftMatch } from '../../support/lab/underlay.js';
 import { waitFor } from '../../support/wait.js';
 
 const RANGE_ADDRESSES = 4096;
-/** The first host has no targets: by itself it would take that for being alone. */
+/**
+ * The quorum is explicit, because the first host has no targets and would otherwise initialise
+ * alone.
+ */
 const ARGS = ['--ipalloc-range', '10.36.0.0/20', '--ipalloc-init', 'consensus=3'];
-/** The time of the routers: nobody is removed who was there five minutes ago. */
+/**
+ * Clock speed-up for the routers, because rmpeer refuses a peer that was seen in the last five
+ * minutes.
+ */
 const RATE = 10;
 
-e2e('three hosts allocate 3000 addresses at once; one dies and is taken over', [], async (lab) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, h2, h3] = hosts;
-  const args = [...ARGS, '--no-dns'];
-  await startMesh(hosts, { password: PASSWORD, args, env: fasterClock(RATE) });
-  // The last share is a quarter of the range: it has to ask the others for more.
-  const given = await Promise.all(hosts.map((host) => allocateMany(host, 1000, 16)));
-  assertDistinct(given.flat());
-  const owned = await ownedOn(...hosts);
-  assert.equal(owned.size, 3000);
-  for (const host of hosts) {
-    const shares = await waitFor('a ring of three owners', 10_000, async () => {
-      const list = await sharesOn(host);
-      return list.length === 3 ? list : null;
-    });
-    assert.equal(
-      shares.reduce((sum, { addresses }) => sum + addresses, 0),
-      RANGE_ADDRESSES,
+e2e(
+  "three hosts allocate 3000 distinct addresses, and a dead host's range can be taken over",
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2, h3] = hosts;
+    const args = [...ARGS, '--no-dns'];
+    await startMesh(hosts, { password: PASSWORD, args, env: fasterClock(RATE) });
+    // One host starts with only a quarter of the range, so it may need to request space from the
+    // others.
+    const given = await Promise.all(hosts.map((host) => allocateMany(host, 1000, 16)));
+    assertDistinct(given.flat());
+    const owned = await ownedOn(...hosts);
+    assert.equal(owned.size, 3000);
+    for (const host of hosts) {
+      const shares = await waitFor('a ring of three owners', 10_000, async () => {
+        const list = await sharesOn(host);
+        return list.length === 3 ? list : null;
+      });
+      assert.equal(
+        shares.reduce((sum, { addresses }) => sum + addresses, 0),
+        RANGE_ADDRESSES,
+      );
+    }
+
+    const alive = await h1.weave('rmpeer', h3.name);
+    assert.equal(alive.code, 1, `a living peer keeps its range: ${alive.stdout}`);
+    assert.match(alive.stderr, new RegExp(h3.name));
+    await h3.stopRouter('SIGKILL');
+    await waitFor('unreachable owner', 60_000, async () =>
+      (await sharesOn(h1)).some(({ peer, unreachable }) => peer === h3.name && unreachable),
     );
-  }
-
-  const alive = await h1.weave('rmpeer', h3.name);
-  assert.equal(alive.code, 1, `a living peer keeps its range: ${alive.stdout}`);
-  assert.match(alive.stderr, new RegExp(h3.name));
-  await h3.stopRouter('SIGKILL');
-  await waitFor('unreachable owner', 60_000, async () =>
-    (await sharesOn(h1)).some(({ peer, unreachable }) => peer === h3.name && unreachable),
-  );
-  const early = await h1.weave('rmpeer', h3.nickname);
-  assert.match(early.stderr, /may come back/);
-  const advice = await waitFor('advice', 120_000, async () =>
-    /'weave (rmpeer [\d:a-f]+)' on any host/.exec((await findings(h1)).join('\n')),
-  );
-  // Pasted on another host, which has missed it for as long.
-  const answer = await waitFor('take-over', 30_000, async () => {
-    const { code, stdout } = await h2.weave(...(advice[1] as string).split(' '));
-    return code === 0 ? stdout : null;
-  });
-  assert.equal(answer.replace(/^\d+/, 'N'), `N IPs taken over from ${h3.name}\n`);
-  for (const host of [h1, h2]) {
-    await waitFor('a ring of two owners', 10_000, async () => {
-      const shares = await sharesOn(host);
-      const total = shares.reduce((sum, { addresses }) => sum + addresses, 0);
-      return shares.length === 2 && total === RANGE_ADDRESSES;
+    const early = await h1.weave('rmpeer', h3.nickname);
+    assert.match(early.stderr, /may come back/);
+    const advice = await waitFor('advice', 120_000, async () =>
+      /'weave (rmpeer [\d:a-f]+)' on any host/.exec((await findings(h1)).join('\n')),
+    );
+    // The suggested command also works on another host.
+    const answer = await waitFor('take-over', 30_000, async () => {
+      const { code, stdout } = await h2.weave(...(advice[1] as string).split(' '));
+      return code === 0 ? stdout : null;
     });
-  }
-  // What the dead host had is given again, by either of the others.
-  const more = await allocateMany(h2, 1500, 16, 'more');
-  assertDistinct([...(given[0] as string[]), ...(given[1] as string[]), ...more]);
-  await ownedOn(h1, h2);
-  // Who leaves in order hands its range over.
-  await h2.weaveOk('reset');
-  await waitFor('a ring of one owner', 10_000, async () => {
-    const [share, ...others] = await sharesOn(h1);
-    return share?.peer === h1.name && share.addresses === RANGE_ADDRESSES && others.length === 0;
-  });
-});
+    assert.equal(answer.replace(/^\d+/, 'N'), `N IPs taken over from ${h3.name}\n`);
+    for (const host of [h1, h2]) {
+      await waitFor('a ring of two owners', 10_000, async () => {
+        const shares = await sharesOn(host);
+        const total = shares.reduce((sum, { addresses }) => sum + addresses, 0);
+        return shares.length === 2 && total === RANGE_ADDRESSES;
+      });
+    }
+    // The dead host's addresses can be allocated again.
+    const more = await allocateMany(h2, 1500, 16, 'more');
+    assertDistinct([...(given[0] as string[]), ...(given[1] as string[]), ...more]);
+    await ownedOn(h1, h2);
+    // A host that leaves cleanly transfers its range to a peer.
+    await h2.weaveOk('reset');
+    await waitFor('a ring of one owner', 10_000, async () => {
+      const [share, ...others] = await sharesOn(h1);
+      return share?.peer === h1.name && share.addresses === RANGE_ADDRESSES && others.length === 0;
+    });
+  },
+);
 
-e2e('both sides of a partition allocate, and healing finds no duplicate', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  await startMesh(hosts, { password: PASSWORD, args: ARGS });
-  await Promise.all(hosts.map((host) => allocate(host, 'first')));
-  // An address that the other one owns changes hands.
-  const moves = await h1.api('PUT', '/ip/mover/10.36.15.77/20');
-  assert.deepEqual(moves, { status: 204, body: '' });
-  const taken = await h2.api('PUT', '/ip/thief/10.36.15.77/20');
-  assert.match(taken.body, /^Unable to claim: address 10\.36\.15\.77\/20 is owned by other peer/);
-  // Ends what is established, too, instead of letting it wait for better times.
-  const cut = (from: Host): string => `add table inet cut; add chain inet cut in {
+e2e(
+  'both sides of a partition keep allocating, with no duplicates after it heals',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { password: PASSWORD, args: ARGS });
+    await Promise.all(hosts.map((host) => allocate(host, 'first')));
+    // Claiming an address in the other host's range transfers its ownership.
+    const moves = await h1.api('PUT', '/ip/mover/10.36.15.77/20');
+    assert.deepEqual(moves, { status: 204, body: '' });
+    const taken = await h2.api('PUT', '/ip/rival/10.36.15.77/20');
+    assert.match(taken.body, /^Unable to claim: address 10\.36\.15\.77\/20 is owned by other peer/);
+    // Reset established TCP connections as well, so that the test need not wait for a timeout.
+    const cut = (from: Host): string => `add table inet cut; add chain inet cut in {
     type filter hook input priority -300; };
     add rule inet cut in tcp flags & rst == rst accept;
     add rule inet cut in ${nftMatch('saddr', from.address)} meta l4proto tcp reject with tcp reset;
     add rule inet cut in ${nftMatch('saddr', from.address)} drop`;
-  lab.nft(h1.netns, cut(h2));
-  lab.nft(h2.netns, cut(h1));
-  for (const host of hosts) {
-    await waitFor(`${host.label} alone`, 60_000, async () =>
-      (await sharesOn(host)).some(({ unreachable }) => unreachable),
-    );
-  }
-  const given = await Promise.all(hosts.map((host) => allocateMany(host, 200, 8)));
-  assertDistinct(given.flat());
-  for (const host of hosts) lab.nft(host.netns, 'delete table inet cut');
-  await waitFullMesh(hosts, 60_000);
-  for (const host of hosts) {
-    await waitFor(`${host.label} sees both`, 30_000, async () =>
-      (await sharesOn(host)).every(({ unreachable }) => !unreachable),
-    );
-    assert.equal(await ipamSummary(host), 'ready');
-  }
-  assert.equal((await ownedOn(...hosts)).size, 403);
-  // One ring again: more than a half for one side can only come from the other.
-  assertDistinct([...given.flat(), ...(await allocateMany(h1, 2200, 16, 'more'))]);
-});
+    lab.nft(h1.netns, cut(h2));
+    lab.nft(h2.netns, cut(h1));
+    for (const host of hosts) {
+      await waitFor(`${host.label} alone`, 60_000, async () =>
+        (await sharesOn(host)).some(({ unreachable }) => unreachable),
+      );
+    }
+    const given = await Promise.all(hosts.map((host) => allocateMany(host, 200, 8)));
+    assertDistinct(given.flat());
+    for (const host of hosts) lab.nft(host.netns, 'delete table inet cut');
+    await waitFullMesh(hosts, 60_000);
+    for (const host of hosts) {
+      await waitFor(`${host.label} sees both`, 30_000, async () =>
+        (await sharesOn(host)).every(({ unreachable }) => !unreachable),
+      );
+      assert.equal(await ipamSummary(host), 'ready');
+    }
+    assert.equal((await ownedOn(...hosts)).size, 403);
+    // h1 allocates more than half of the range, which is possible only if h2 transfers space to it.
+    assertDistinct([...given.flat(), ...(await allocateMany(h1, 2200, 16, 'more'))]);
+  },
+);

@@ -1,6 +1,6 @@
 /**
- * The power fails for seven hosts at once, and one of them never returns. How it is removed after
- * ten minutes is in test/sim/ipam-arrival.test.ts.
+ * Simulates a power failure on seven hosts, one of which never returns. Its removal after ten
+ * minutes is tested in test/sim/ipam-arrival.test.ts.
  *
  *   [h1] ──┐
  *    …     ├── switch
@@ -15,7 +15,7 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=7', '--no-dns'];
 const OPTIONS = { password: PASSWORD, args: ARGS };
 
-/** What a reboot leaves of a host: its disk. */
+/** Simulates a power failure by removing everything except the state on disk. */
 async function cutPower(host: Host): Promise<void> {
   await host.stopRouter('SIGKILL');
   for (const link of ['weave', 'vethwe-tap']) {
@@ -29,32 +29,37 @@ const exposedOn = async (host: Host): Promise<string> => {
   return /inet (\S+)/.exec(stdout)?.[1] ?? 'none';
 };
 
-e2e('seven hosts after a power cut, one of which never returns', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 7);
-  await startMesh(hosts, OPTIONS);
-  const before: string[] = [];
-  for (const host of hosts) before.push((await host.weaveOk('expose')).trim());
-  await Promise.all(hosts.map(cutPower));
+e2e(
+  'after a power cut, six of seven hosts restore their addresses and keep allocating',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 7);
+    await startMesh(hosts, OPTIONS);
+    const before: string[] = [];
+    for (const host of hosts) before.push((await host.weaveOk('expose')).trim());
+    await Promise.all(hosts.map(cutPower));
 
-  const back = hosts.slice(0, 6);
-  const [first] = back as [Host];
-  const peers = hosts.map(({ address }) => address);
-  await Promise.all(back.map((host) => host.startRouter({ ...OPTIONS, peers })));
-  await waitFullMesh(back, 60_000);
-  for (const [index, host] of back.entries()) {
-    const address = await exposedOn(host);
-    assert.ok(
-      address.startsWith(`${before[index]}/`),
-      `${host.label}: ${address}, had ${before[index]}`,
+    const back = hosts.slice(0, 6);
+    const [first] = back as [Host];
+    const peers = hosts.map(({ address }) => address);
+    await Promise.all(back.map((host) => host.startRouter({ ...OPTIONS, peers })));
+    await waitFullMesh(back, 60_000);
+    for (const [index, host] of back.entries()) {
+      const address = await exposedOn(host);
+      assert.ok(
+        address.startsWith(`${before[index]}/`),
+        `${host.label}: ${address}, had ${before[index]}`,
+      );
+    }
+    const given = await Promise.all(
+      back.map((host) => allocateMany(host, 5, 5, `new-${host.label}`)),
     );
-  }
-  const given = await Promise.all(
-    back.map((host) => allocateMany(host, 5, 5, `new-${host.label}`)),
-  );
-  assertDistinct([...before, ...given.flat()]);
+    assertDistinct([...before, ...given.flat()]);
 
-  // The truth, and nothing that would harm a host that only boots slowly.
-  const { stdout: early } = await first.weave('doctor');
-  assert.match(early, /FAULT +to (host7|198\.51\.100\.7|2001:db8:1::7):/);
-  assert.doesNotMatch(early, /rmpeer|host[2-6]/);
-});
+    // Doctor reports the missing host, but does not suggest rmpeer, because the host may just be slow
+    // to boot.
+    const { stdout: early } = await first.weave('doctor');
+    assert.match(early, /FAULT +to (host7|198\.51\.100\.7|2001:db8:1::7):/);
+    assert.doesNotMatch(early, /rmpeer|host[2-6]/);
+  },
+);

@@ -1,6 +1,6 @@
 /**
- * Ranges of lost hosts pass to others by themselves (`--ipalloc-reclaim-after 5m`, the shortest
- * there is). Time of the routers passes ten times faster (support/fakes/fast-clock.ts).
+ * Tests automatic reclaiming of lost hosts' ranges, with the minimum `--ipalloc-reclaim-after` of
+ * 5m. The routers' clocks run ten times faster than real time (support/fakes/fast-clock.ts).
  *
  *   [h1] ──┐
  *   [h2] ──┼── switch
@@ -36,13 +36,16 @@ const OPTIONS = {
   env: fasterClock(RATE),
 };
 const MEANWHILE = 10;
-/** Beyond the time itself: until the loss is seen, and until those who decide have agreed. */
+/** Extra time for the peers to detect the loss and agree on the takeover. */
 const AGREE_DEADLINE_MS = 30_000;
 
 const ownersOn = async (host: Host): Promise<string[]> =>
   (await sharesOn(host)).map(({ peer }) => peer).sort();
 
-/** Each has a range, for longer than it takes to have a say: two minutes. */
+/**
+ * Starts a mesh in which each host owns a range, and waits out the two minutes before new owners
+ * can vote.
+ */
 async function startOwners(hosts: readonly Host[]): Promise<string[]> {
   await startMesh(hosts, OPTIONS);
   const given: string[] = [];
@@ -57,13 +60,13 @@ async function startOwners(hosts: readonly Host[]): Promise<string[]> {
 }
 
 e2e(
-  'a dead host’s range passes to others, that of a host one can’t see does not',
+  "a dead host's range is reclaimed, but a partially reachable host keeps its range",
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
     const [h1, h2, h3, h4] = hosts;
     const given = await startOwners(hosts);
-    // h2 still sees both.
+    // h1 and h3 cannot reach each other, but h2 can reach both.
     h1.block(h3);
     h3.block(h1);
     await h4.stopRouter('SIGKILL');
@@ -81,7 +84,7 @@ e2e(
       assert.equal(await ipamSummary(host), 'ready');
       assert.deepEqual(await findings(host), []);
     }
-    // What it had is given again, and each address once.
+    // The reclaimed addresses can be allocated, each exactly once.
     const free = RANGE_ADDRESSES - 2 - 3;
     const more = await allocateMany(h2, free, 8, 'more');
     assertDistinct([...given.slice(0, 3), ...more]);
@@ -89,37 +92,43 @@ e2e(
   },
 );
 
-e2e('a host cut off from the majority stops in time, and comes back by asking', [], async (lab) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, h2, h3] = hosts;
-  const given = await startOwners(hosts);
-  const w3 = await Workload.join(h3, 'w3');
-  h3.block(h1, h2);
-  h1.block(h3);
-  h2.block(h3);
-  assert.match(await allocate(h3, 'early'), /^10\.36\.0\./, 'at first it goes on');
-  await waitFor('end of handing out', RECLAIM_MS / 2 + AGREE_DEADLINE_MS, async () => {
-    return (await ipamSummary(h3)).startsWith('allocation paused: most range owners');
-  });
-  assert.match((await findings(h3)).join('\n'), /most range owners are unreachable/);
-  assert.ok((await ownersOn(h1)).includes(h3.name), 'it stops before it loses its range');
-  const waiting = allocateLate(h3, 'late');
-  await waitFor('take-over', RECLAIM_MS + AGREE_DEADLINE_MS, async () => {
-    return !(await ownersOn(h1)).includes(h3.name);
-  });
-  // Out of what h1 had before: of the range taken over it would give what h3 has in use.
-  const meanwhile = await allocateMany(h1, MEANWHILE, 2, 'meanwhile');
-  // The new owner of its range is reached through h2 at first.
-  for (const host of [h2, h3]) host.heal();
-  await waitFor('first neighbour', 60_000, async () => (await establishedCount(h3)) > 0);
-  h1.heal();
-  await waitFullMesh(hosts, 60_000);
-  const late = await waiting;
-  assertDistinct([...given, w3.cidr, ...meanwhile, late]);
-  await waitFor('all well', 60_000, async () => {
-    return (await ipamSummary(h3)) === 'ready' && (await findings(h3)).length === 0;
-  });
-  assert.equal(await h3.weaveOk('attach', w3.netns), `${w3.address}\n`, 'in use, and kept');
-  // First ones, early, late and w3's; no address is held by two.
-  assert.equal((await ownedOn(...hosts)).size, 3 + 3 + MEANWHILE);
-});
+e2e(
+  'a host cut off from the majority pauses allocation before losing its range, and later recovers',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2, h3] = hosts;
+    const given = await startOwners(hosts);
+    const w3 = await Workload.join(h3, 'w3');
+    h3.block(h1, h2);
+    h1.block(h3);
+    h2.block(h3);
+    assert.match(await allocate(h3, 'early'), /^10\.36\.0\./, 'at first it goes on');
+    await waitFor('end of handing out', RECLAIM_MS / 2 + AGREE_DEADLINE_MS, async () => {
+      return (await ipamSummary(h3)).startsWith('allocation paused: most range owners');
+    });
+    assert.match((await findings(h3)).join('\n'), /most range owners are unreachable/);
+    assert.ok((await ownersOn(h1)).includes(h3.name), 'it stops before it loses its range');
+    const waiting = allocateLate(h3, 'late');
+    await waitFor('take-over', RECLAIM_MS + AGREE_DEADLINE_MS, async () => {
+      return !(await ownersOn(h1)).includes(h3.name);
+    });
+    // Stay within h1's original range, because the reclaimed range contains addresses that h3 is
+    // still using.
+    const meanwhile = await allocateMany(h1, MEANWHILE, 2, 'meanwhile');
+    // At first, h3 can reach h1 only through h2.
+    for (const host of [h2, h3]) host.heal();
+    await waitFor('first neighbour', 60_000, async () => (await establishedCount(h3)) > 0);
+    h1.heal();
+    await waitFullMesh(hosts, 60_000);
+    const late = await waiting;
+    assertDistinct([...given, w3.cidr, ...meanwhile, late]);
+    await waitFor('all well', 60_000, async () => {
+      return (await ipamSummary(h3)) === 'ready' && (await findings(h3)).length === 0;
+    });
+    assert.equal(await h3.weaveOk('attach', w3.netns), `${w3.address}\n`, 'in use, and kept');
+    // One initial address per host, plus `early`, `late` and w3, plus those allocated during the
+    // partition.
+    assert.equal((await ownedOn(...hosts)).size, 3 + 3 + MEANWHILE);
+  },
+);

@@ -1,7 +1,7 @@
 /**
- * A host stands still, like a paused virtual machine, while another one takes over its range. What
- * it hands out when it goes on belongs to nobody else, requests of before included.
- * `IPAM_STANDSTILL_SECONDS` sets for how long.
+ * Freezes a router, like a paused VM, while another host takes over its range. After resuming, it
+ * must not allocate duplicates, even for requests that were already pending.
+ * `IPAM_STANDSTILL_SECONDS` sets the length of the pause.
  *
  *   [h1] ──┐
  *   [h2] ──┼── switch
@@ -21,37 +21,42 @@ const given = Number(process.env['IPAM_STANDSTILL_SECONDS'] ?? 0) * 1000;
 const PAUSE_MS = Math.max(given, STANDSTILL_MS + 3_000);
 const MEANWHILE = 200;
 
-e2e('a host that stood still hands out nothing of what was taken over', [], async (lab) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, h2, h3] = hosts;
-  await startMesh(hosts, { password: PASSWORD, args: ARGS });
-  await Promise.all(hosts.map((host) => allocate(host, 'first')));
-  const load = keepAllocating([h3], 4);
-  await waitFor('some addresses', 30_000, async () => load.given.length > 20);
-  const pid = h3.router?.pid as number;
-  process.kill(pid, 'SIGSTOP');
-  const stoppedMs = performance.now();
-  // The others lose it with their next word, not after their patience.
-  const refuse = ({ address }: Host): string =>
-    `add rule inet cut in ${nftMatch('saddr', address)} tcp dport 6783 reject with tcp reset;
+e2e(
+  'a router that was frozen allocates no duplicates from a range that was taken over',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2, h3] = hosts;
+    await startMesh(hosts, { password: PASSWORD, args: ARGS });
+    await Promise.all(hosts.map((host) => allocate(host, 'first')));
+    const load = keepAllocating([h3], 4);
+    await waitFor('some addresses', 30_000, async () => load.given.length > 20);
+    const pid = h3.router?.pid as number;
+    process.kill(pid, 'SIGSTOP');
+    const stoppedMs = performance.now();
+    // Reset TCP connections, so that the peers detect the loss on their next message instead of
+    // timing out.
+    const refuse = ({ address }: Host): string =>
+      `add rule inet cut in ${nftMatch('saddr', address)} tcp dport 6783 reject with tcp reset;
      add rule inet cut in ${nftMatch('saddr', address)} tcp sport 6783 reject with tcp reset;`;
-  const chain = 'add chain inet cut in { type filter hook input priority -300; };';
-  lab.nft(h3.netns, `add table inet cut; ${chain} ${refuse(h1)} ${refuse(h2)}`);
-  const before = load.given.length;
-  await waitFor(
-    'take-over',
-    120_000,
-    async () => (await h1.api('DELETE', `/peer/${h3.nickname}?deleted=true`)).status === 200,
-  );
-  // Everything that h3 might give next.
-  const meanwhile = await allocateMany(h1, MEANWHILE, 8, 'meanwhile');
-  const range = await h1.api('GET', '/status/ipam');
-  assert.doesNotMatch(range.body, new RegExp(h3.name));
-  await holdFor(Math.max(0, PAUSE_MS - (performance.now() - stoppedMs)));
-  lab.nft(h3.netns, 'delete table inet cut');
-  process.kill(pid, 'SIGCONT');
-  await waitFor('more addresses', 60_000, async () => load.given.length > before + 20);
-  await load.stop();
-  const after = load.given.slice(before).map(({ cidr }) => cidr);
-  assertDistinct([...meanwhile, ...after]);
-});
+    const chain = 'add chain inet cut in { type filter hook input priority -300; };';
+    lab.nft(h3.netns, `add table inet cut; ${chain} ${refuse(h1)} ${refuse(h2)}`);
+    const before = load.given.length;
+    await waitFor(
+      'take-over',
+      120_000,
+      async () => (await h1.api('DELETE', `/peer/${h3.nickname}?deleted=true`)).status === 200,
+    );
+    // Allocate the addresses that h3 would allocate next.
+    const meanwhile = await allocateMany(h1, MEANWHILE, 8, 'meanwhile');
+    const range = await h1.api('GET', '/status/ipam');
+    assert.doesNotMatch(range.body, new RegExp(h3.name));
+    await holdFor(Math.max(0, PAUSE_MS - (performance.now() - stoppedMs)));
+    lab.nft(h3.netns, 'delete table inet cut');
+    process.kill(pid, 'SIGCONT');
+    await waitFor('more addresses', 60_000, async () => load.given.length > before + 20);
+    await load.stop();
+    const after = load.given.slice(before).map(({ cidr }) => cidr);
+    assertDistinct([...meanwhile, ...after]);
+  },
+);

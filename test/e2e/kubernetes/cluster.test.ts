@@ -1,6 +1,6 @@
 /**
- * Three nodes of a cluster find each other through the API server. One leaves, its addresses come
- * back through one of the others, and it returns as if it were new.
+ * Tests node discovery through the API server. One of three nodes is deleted, another reclaims its
+ * addresses, and it later rejoins as a new node.
  *
  *   API server, [h1 node-a] ──┐
  *               [h2 node-b] ──┼ switch
@@ -23,7 +23,7 @@ const nodeObject = (name: string, address: string) => ({
   status: { addresses: [{ type: 'InternalIP', address }] },
 });
 
-/** Peer by node, as the cluster's record has it. */
+/** Returns the peer names in the cluster's ConfigMap, keyed by node name. */
 function recorded(api: KubernetesApi): ReadonlyMap<string, string> {
   const [map] = api.list('configmaps');
   const { annotations } = (map?.metadata ?? {}) as { annotations?: Record<string, string> };
@@ -32,74 +32,79 @@ function recorded(api: KubernetesApi): ReadonlyMap<string, string> {
   return new Map(Peers.map(({ PeerName, NodeName }) => [NodeName, PeerName]));
 }
 
-e2e('nodes join, leave and return', [], async (lab, t) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, , h3] = hosts;
-  const api = KubernetesApi.start({ netns: h1.netns });
-  t.after(() => api.down());
-  // Only other clusters are told apart by them.
-  api.forbidden = 'namespaces';
-  const url = api.url.replace('127.0.0.1', h1.address);
-  const nodes = hosts.map((host, index) => new KubeNode(host, `node-${'abc'[index]}`, url));
-  const [, , nodeC] = nodes as [KubeNode, KubeNode, KubeNode];
-  const objects = nodes.map(({ name, host }) => nodeObject(name, host.address));
-  for (const object of objects) api.put('nodes', object);
-  const pods: BackgroundProcess[] = nodes.map((node) => node.start({}));
-  const [podA, podB] = pods as [BackgroundProcess, BackgroundProcess];
-  await waitFor('three nodes in the record', LIMIT_MS, () => recorded(api).size === 3);
-  for (const { name, host } of nodes) assert.equal(recorded(api).get(name), host.name);
-  for (const node of nodes) {
-    await waitFor(`an address on ${node.name}`, LIMIT_MS, async () => {
-      return (await node.bridgeAddress()) !== '';
+e2e(
+  'a deleted Kubernetes node has its addresses reclaimed, and can rejoin the cluster',
+  [],
+  async (lab, t) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, , h3] = hosts;
+    const api = KubernetesApi.start({ netns: h1.netns });
+    t.after(() => api.down());
+    // Access to namespaces is optional, because they are used only to identify the cluster.
+    api.forbidden = 'namespaces';
+    const url = api.url.replace('127.0.0.1', h1.address);
+    const nodes = hosts.map((host, index) => new KubeNode(host, `node-${'abc'[index]}`, url));
+    const [, , nodeC] = nodes as [KubeNode, KubeNode, KubeNode];
+    const objects = nodes.map(({ name, host }) => nodeObject(name, host.address));
+    for (const object of objects) api.put('nodes', object);
+    const pods: BackgroundProcess[] = nodes.map((node) => node.start({}));
+    const [podA, podB] = pods as [BackgroundProcess, BackgroundProcess];
+    await waitFor('three nodes in the record', LIMIT_MS, () => recorded(api).size === 3);
+    for (const { name, host } of nodes) assert.equal(recorded(api).get(name), host.name);
+    for (const node of nodes) {
+      await waitFor(`an address on ${node.name}`, LIMIT_MS, async () => {
+        return (await node.bridgeAddress()) !== '';
+      });
+    }
+    const ipam = async (host: Host): Promise<string> => await host.weaveOk('status', 'ipam');
+    await waitFor('a share for node-c', LIMIT_MS, async () => (await ipam(h1)).includes(h3.name));
+
+    // Expire the resource versions and end the watches, which forces the router to list the nodes
+    // again.
+    api.compact();
+    api.endWatches();
+    api.put('nodes', nodeObject('node-d', '198.51.100.77'));
+    await waitFor('the new target', LIMIT_MS, async () =>
+      (await h1.weaveOk('status', 'targets')).includes('198.51.100.77'),
+    );
+    api.remove('nodes', nodeObject('node-d', ''));
+    await waitFor('the old targets', LIMIT_MS, async () => {
+      return !(await h1.weaveOk('status', 'targets')).includes('198.51.100.77');
     });
-  }
-  const ipam = async (host: Host): Promise<string> => await host.weaveOk('status', 'ipam');
-  await waitFor('a share for node-c', LIMIT_MS, async () => (await ipam(h1)).includes(h3.name));
 
-  // Versions that are too old, and a cut watch: the list is made again, and the router follows it.
-  api.compact();
-  api.endWatches();
-  api.put('nodes', nodeObject('node-d', '198.51.100.77'));
-  await waitFor('the new target', LIMIT_MS, async () =>
-    (await h1.weaveOk('status', 'targets')).includes('198.51.100.77'),
-  );
-  api.remove('nodes', nodeObject('node-d', ''));
-  await waitFor('the old targets', LIMIT_MS, async () => {
-    return !(await h1.weaveOk('status', 'targets')).includes('198.51.100.77');
-  });
+    // A deleted node keeps its addresses while its router is still reachable.
+    api.remove('nodes', objects[2] as (typeof objects)[0]);
+    await waitFor('a refusal', LIMIT_MS, () =>
+      [podA, podB].some((pod) =>
+        /failed to reconcile the cluster record.*(reachable|alive|topology)/.test(logOf(pod)),
+      ),
+    );
+    assert.ok((await ipam(h1)).includes(h3.name));
+    const formerAddress = await nodeC.bridgeAddress();
+    // Kill both the router and its container, as in a power failure.
+    await h3.lab.exec(h3.netns, ['sh', '-c', `kill -9 $(ip netns pids ${h3.netns} | grep -v $$)`]);
+    await waitFor('the end of the record', 2 * LIMIT_MS, () => !recorded(api).has('node-c'));
+    assert.ok(!(await ipam(h1)).includes(h3.name));
+    const notices = [podA, podB].map((pod) => logOf(pod).split(LEFT).length - 1);
+    assert.equal(
+      notices.reduce((sum, count) => sum + count),
+      1,
+      'one node took its addresses over',
+    );
 
-  // Deleted but running: it keeps what it has, as the others see it.
-  api.remove('nodes', objects[2] as (typeof objects)[0]);
-  await waitFor('a refusal', LIMIT_MS, () =>
-    [podA, podB].some((pod) =>
-      /failed to reconcile the cluster record.*(reachable|alive|topology)/.test(logOf(pod)),
-    ),
-  );
-  assert.ok((await ipam(h1)).includes(h3.name));
-  const formerAddress = await nodeC.bridgeAddress();
-  // Router and container, like a machine without power.
-  await h3.lab.exec(h3.netns, ['sh', '-c', `kill -9 $(ip netns pids ${h3.netns} | grep -v $$)`]);
-  await waitFor('the end of the record', 2 * LIMIT_MS, () => !recorded(api).has('node-c'));
-  assert.ok(!(await ipam(h1)).includes(h3.name));
-  const notices = [podA, podB].map((pod) => logOf(pod).split(LEFT).length - 1);
-  assert.equal(
-    notices.reduce((sum, count) => sum + count),
-    1,
-    'one node took its addresses over',
-  );
+    // Assign the node's former address to another host.
+    await h1.weaveOk('expose', formerAddress);
 
-  // Somebody else gets its address meanwhile.
-  await h1.weaveOk('expose', formerAddress);
-
-  // Back again, and the API server is away until after its start.
-  api.down();
-  await waitFor('a warning', LIMIT_MS, () => logOf(podA).includes('node list may be stale'));
-  const returned = nodeC.start({ LABEL: 'returned' });
-  await waitFor('a wait', LIMIT_MS, () => /the API server|ready/.test(logOf(returned)));
-  api.up();
-  api.put('nodes', objects[2] as (typeof objects)[0]);
-  await waitFor('its return', LIMIT_MS, () => recorded(api).get('node-c') === h3.name);
-  assert.match(logOf(returned), /was removed from the cluster/);
-  await waitFor('its network', LIMIT_MS, () => logOf(returned).includes('node network is ready'));
-  assert.notEqual(await nodeC.bridgeAddress(), formerAddress);
-});
+    // Restart the node while the API server is down.
+    api.down();
+    await waitFor('a warning', LIMIT_MS, () => logOf(podA).includes('node list may be stale'));
+    const returned = nodeC.start({ LABEL: 'returned' });
+    await waitFor('a wait', LIMIT_MS, () => /the API server|ready/.test(logOf(returned)));
+    api.up();
+    api.put('nodes', objects[2] as (typeof objects)[0]);
+    await waitFor('its return', LIMIT_MS, () => recorded(api).get('node-c') === h3.name);
+    assert.match(logOf(returned), /was removed from the cluster/);
+    await waitFor('its network', LIMIT_MS, () => logOf(returned).includes('node network is ready'));
+    assert.notEqual(await nodeC.bridgeAddress(), formerAddress);
+  },
+);

@@ -1,6 +1,6 @@
 /**
- * The container's file tree, in which the entry point makes a node of a cluster, and the command
- * line answers as it does by `kubectl exec`.
+ * Runs the container image's file tree in a chroot. Checks that the entrypoint sets up a node, and
+ * that the CLI works as it would through `kubectl exec`.
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
@@ -15,7 +15,7 @@ import { waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 90_000;
 
-/** Runs its arguments in the tree, with the mounts of the DaemonSet. */
+/** Shell script that runs its arguments in a chroot of the image, with the DaemonSet's mounts. */
 const IN_TREE = [
   'mount -t proc proc "$0/proc"',
   'mount --rbind /dev "$0/dev"',
@@ -23,41 +23,45 @@ const IN_TREE = [
   'exec chroot "$0" "$@"',
 ].join(' && ');
 
-e2e('the image runs', ['ldd', 'chroot', 'unshare'], async (lab, t) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  const api = KubernetesApi.start({ netns: h1.netns });
-  t.after(() => api.down());
-  api.put('nodes', { metadata: { name: 'node-a' } });
-  const { root, entry } = buildImageTree(join(h1.folder, 'image'));
-  writeFileSync(join(root, 'host/etc/machine-id'), `${'5e'.repeat(16)}\n`);
-  writeFileSync(join(root, 'tmp/plugin'), '#!/bin/sh\n');
-  const inTree = (argv: readonly string[]): string[] => [
-    ...['unshare', '-m', '--propagation', 'private', 'sh', '-c', IN_TREE, root],
-    ...argv,
-  ];
-  const env = {
-    PATH: '/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin',
-    HOSTNAME: 'node-a',
-    IPALLOC_RANGE: '10.44.0.0/16',
-    EXPECT_NPC: '0',
-    WEAVE_PLUGIN: '/tmp/plugin',
-    EXTRA_ARGS: '--proc-path /proc',
-    KUBE_API: api.url,
-  };
-  const pod = lab.start(h1.netns, inTree(entry), { label: 'image', cwd: '/', env });
-  await waitFor('the condition', LIMIT_MS, () => {
-    assert.ok(pod.running(), logOf(pod));
-    return api.patches[0];
-  });
-  const status = await lab.exec(h1.netns, inTree(['weave', 'status']), { env });
-  assert.match(status.stdout, /Name: .*\(node-a\)/, status.stderr);
-  assert.match(status.stdout, /Range: 10\.44\.0\.0\/16/);
-  // The image has fewer files than other hosts, e.g. none with the names of protocols.
-  assert.doesNotMatch(logOf(pod), /^ERRO/m);
-  // What the manifests of Weave Net 2 start says what to do.
-  const old = await lab.exec(h1.netns, inTree(['sh', '/home/weave/init.sh']), { env });
-  assert.equal(old.code, 1);
-  assert.match(old.stderr, /delete the DaemonSet without its pods/);
-  pod.kill('SIGTERM');
-  assert.equal(await pod.ended, 0);
-});
+e2e(
+  'the container image sets up a node, serves weave status and exits cleanly on SIGTERM',
+  ['ldd', 'chroot', 'unshare'],
+  async (lab, t) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    const api = KubernetesApi.start({ netns: h1.netns });
+    t.after(() => api.down());
+    api.put('nodes', { metadata: { name: 'node-a' } });
+    const { root, entry } = buildImageTree(join(h1.folder, 'image'));
+    writeFileSync(join(root, 'host/etc/machine-id'), `${'5e'.repeat(16)}\n`);
+    writeFileSync(join(root, 'tmp/plugin'), '#!/bin/sh\n');
+    const inTree = (argv: readonly string[]): string[] => [
+      ...['unshare', '-m', '--propagation', 'private', 'sh', '-c', IN_TREE, root],
+      ...argv,
+    ];
+    const env = {
+      PATH: '/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin',
+      HOSTNAME: 'node-a',
+      IPALLOC_RANGE: '10.44.0.0/16',
+      EXPECT_NPC: '0',
+      WEAVE_PLUGIN: '/tmp/plugin',
+      EXTRA_ARGS: '--proc-path /proc',
+      KUBE_API: api.url,
+    };
+    const pod = lab.start(h1.netns, inTree(entry), { label: 'image', cwd: '/', env });
+    await waitFor('the condition', LIMIT_MS, () => {
+      assert.ok(pod.running(), logOf(pod));
+      return api.patches[0];
+    });
+    const status = await lab.exec(h1.netns, inTree(['weave', 'status']), { env });
+    assert.match(status.stdout, /Name: .*\(node-a\)/, status.stderr);
+    assert.match(status.stdout, /Range: 10\.44\.0\.0\/16/);
+    // The image lacks files such as /etc/protocols, which must not cause errors.
+    assert.doesNotMatch(logOf(pod), /^ERRO/m);
+    // The init script used by Weave Net 2 manifests prints migration instructions.
+    const old = await lab.exec(h1.netns, inTree(['sh', '/home/weave/init.sh']), { env });
+    assert.equal(old.code, 1);
+    assert.match(old.stderr, /delete the DaemonSet without its pods/);
+    pod.kill('SIGTERM');
+    assert.equal(await pod.ended, 0);
+  },
+);

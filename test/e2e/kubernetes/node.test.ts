@@ -1,5 +1,5 @@
 /**
- * The container's entry on a node, from nothing to a network, with a take-over between two of them.
+ * Tests the container entrypoint on a Kubernetes node: initial setup, and handover between pods.
  *
  *   API server, [h1 node-a] 198.51.100.1 ── switch
  */
@@ -18,22 +18,22 @@ import { waitFor } from '../../support/wait.js';
 const LIMIT_MS = 60_000;
 const CONFLIST = 'etc/cni/net.d/10-weave.conflist';
 
-/** How often this pod has set the node up. */
+/** Returns how many times this pod has set up the node's network. */
 const networksIn = (pod: BackgroundProcess): number =>
   logOf(pod).split('node network is ready').length - 1;
 
 e2e(
-  'a node gets plugin, configuration and condition; then a new pod takes over',
+  "a pod installs the CNI plugin, marks the node's network ready and hands over to its replacement",
   ['pkill'],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
     const api = KubernetesApi.start({ netns: h1.netns });
     t.after(() => api.down());
-    // Only this node: whoever is alone founds the ring.
+    // With only one node, the router initialises the IPAM ring alone.
     api.put('nodes', { metadata: { name: 'node-a' } });
     api.patchRefusals = 2;
     const node = new KubeNode(h1, 'node-a', api.url);
-    // Of an earlier run with network policies.
+    // A table left by an earlier run with network policies enabled.
     lab.nft(h1.netns, 'add table inet weave-npc\nadd chain inet weave-npc forward');
     const data = { password: Buffer.from(KUBE_PASSWORD).toString('base64') };
     api.put('secrets', { metadata: { name: 'weave-password' }, data } as never);
@@ -48,7 +48,7 @@ e2e(
     const [condition] = JSON.parse(patch.body).status.conditions;
     assert.equal(condition.type, 'NetworkUnavailable');
     assert.equal(condition.status, 'False');
-    // All else was there before.
+    // Setup must be complete before the node condition is patched.
     assert.ok(node.has(CONFLIST));
     for (const plugin of ['opt/cni/bin/weave-net', 'opt/cni/bin/weave-ipam']) {
       assert.equal(statSync(join(node.root, plugin)).mode & 0o777, 0o755, plugin);
@@ -61,11 +61,11 @@ e2e(
       return stdout.includes('weave-ports') && !stdout.includes('weave-npc');
     });
 
-    // A router that fails is back without the kubelet, which would wait longer each time, and
-    // without the API server, which has the password.
+    // The entrypoint restarts a crashed router itself, avoiding the kubelet's backoff. It does not
+    // need the API server to read the password again.
     await waitFor('readiness', LIMIT_MS, () => node.readiness('old') === 'ok');
     api.down();
-    // Only within this network namespace: the machine may have a router of its own.
+    // Match only this network namespace, because the test machine may run its own router.
     const kill = 'pkill -KILL -x weaver --ns $$ --nslist net';
     assert.equal((await lab.exec(h1.netns, ['sh', '-c', kill])).code, 0);
     await waitFor('its return', LIMIT_MS, async () => {
@@ -75,7 +75,7 @@ e2e(
     await waitFor('the router again', LIMIT_MS, () => networksIn(old) === 2);
     assert.ok(old.running());
 
-    // Edits of an administrator stay.
+    // An administrator's edits to the CNI configuration are preserved.
     const edited = JSON.stringify({ cniVersion: '1.0.0', name: 'edited', plugins: [] });
     writeFileSync(join(node.root, CONFLIST), edited);
     const next = node.start({ LABEL: 'next' });
@@ -89,7 +89,7 @@ e2e(
     assert.equal((await h1.api('GET', '/readyz')).status, 200);
     assert.doesNotMatch(logOf(next), new RegExp(KUBE_PASSWORD));
 
-    // The controller deletes a pod that is not ready before its replacement has started.
+    // The DaemonSet controller deletes an unready pod before its replacement has started.
     const metadata = { name: 'next', namespace: 'kube-system', deletionTimestamp: 'now' };
     api.put('pods', { metadata });
     api.put('pods', { metadata: { name: 'last', namespace: 'kube-system' } });
@@ -99,7 +99,7 @@ e2e(
     const last = node.start({ LABEL: 'last', IPALLOC_RANGE: '10.45.0.0/16' });
     assert.equal(await next.ended, 0);
     assert.match(logOf(last), /taking over from the running router/);
-    // No pod has its gateway there any more, and somebody else may have that network.
+    // The route to the old range is removed, because no pod uses its gateway any more.
     await waitFor('the end of the former network', LIMIT_MS, async () => {
       const { stdout } = await lab.exec(h1.netns, ['ip', 'route', 'show', 'dev', 'weave']);
       return stdout.includes('10.45.0.0/16') && !stdout.includes('10.44.0.0/16');
@@ -118,7 +118,7 @@ e2e(
 );
 
 e2e(
-  'a pod that was replaced takes the node back if the new one fails',
+  'a replaced pod takes over the node again if the new pod crashes',
   ['pgrep'],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -131,7 +131,7 @@ e2e(
     const next = node.start({ LABEL: 'next' });
     await waitFor('stand-by', LIMIT_MS, () => logOf(old).includes('waiting on standby'));
     await waitFor('its network', LIMIT_MS, () => networksIn(next) === 1);
-    // The controller deletes a pod that isn't.
+    // The standby pod must stay ready, or the DaemonSet controller would delete it.
     assert.equal(node.readiness('old'), 'ok');
     await lab.exec(h1.netns, ['sh', '-c', `kill -9 ${next.pid} $(pgrep -P ${next.pid})`]);
     await waitFor('the return', LIMIT_MS, () => networksIn(old) === 2);
@@ -139,44 +139,48 @@ e2e(
   },
 );
 
-e2e('an update with a wrong password ends at a node whose old pod goes on', [], async (lab, t) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  const api = KubernetesApi.start({ netns: h1.netns });
-  t.after(() => api.down());
-  api.put('nodes', { metadata: { name: 'node-a' } });
-  await h2.startRouter({ password: KUBE_PASSWORD, args: ['--ipalloc-range', '10.44.0.0/16'] });
-  const node = new KubeNode(h1, 'node-a', api.url);
-  const old = node.start({ LABEL: 'old', KUBE_PEERS: h2.address });
-  await waitFor('readiness', LIMIT_MS, () => node.readiness('old') === 'ok');
-  const wrong = node.start({
-    LABEL: 'wrong',
-    KUBE_PEERS: h2.address,
-    WEAVE_PASSWORD: 'another password',
-    // Its rehearsal has that clock, too, and needs some seconds on a busy machine.
-    ...fasterClock(3),
-  });
-  assert.equal(await wrong.ended, 1);
-  assert.match(
-    logOf(wrong),
-    /take-over aborted, and the current router keeps running: cannot connect to/,
-  );
-  assert.equal(node.readiness('wrong'), 'the router is starting');
-  assert.ok(old.running());
-  assert.equal(node.readiness('old'), 'ok');
-  assert.equal((await h1.api('GET', '/readyz')).status, 200);
+e2e(
+  'a new pod with the wrong password aborts the takeover, and the old pod keeps running',
+  [],
+  async (lab, t) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    const api = KubernetesApi.start({ netns: h1.netns });
+    t.after(() => api.down());
+    api.put('nodes', { metadata: { name: 'node-a' } });
+    await h2.startRouter({ password: KUBE_PASSWORD, args: ['--ipalloc-range', '10.44.0.0/16'] });
+    const node = new KubeNode(h1, 'node-a', api.url);
+    const old = node.start({ LABEL: 'old', KUBE_PEERS: h2.address });
+    await waitFor('readiness', LIMIT_MS, () => node.readiness('old') === 'ok');
+    const wrong = node.start({
+      LABEL: 'wrong',
+      KUBE_PEERS: h2.address,
+      WEAVE_PASSWORD: 'another password',
+      // The dry run uses the same fast clock, and needs several seconds on a busy machine.
+      ...fasterClock(3),
+    });
+    assert.equal(await wrong.ended, 1);
+    assert.match(
+      logOf(wrong),
+      /take-over aborted, and the current router keeps running: cannot connect to/,
+    );
+    assert.equal(node.readiness('wrong'), 'the router is starting');
+    assert.ok(old.running());
+    assert.equal(node.readiness('old'), 'ok');
+    assert.equal((await h1.api('GET', '/readyz')).status, 200);
 
-  // As without hostNetwork, or with a name that all pods have.
-  const addresses = [{ type: 'InternalIP', address: h2.address }];
-  api.put('nodes', { metadata: { name: 'node-b' }, status: { addresses } } as never);
-  const lost = node.start({ LABEL: 'lost', KUBE_PEERS: h2.address, HOSTNAME: 'node-b' });
-  await waitFor('its reason', LIMIT_MS, () =>
-    node.readiness('lost').startsWith('this pod is not on the host network of node "node-b"'),
-  );
-  lost.kill('SIGTERM');
-  assert.ok(old.running());
-});
+    // Simulate a pod without hostNetwork, or one that is configured with another node's name.
+    const addresses = [{ type: 'InternalIP', address: h2.address }];
+    api.put('nodes', { metadata: { name: 'node-b' }, status: { addresses } } as never);
+    const lost = node.start({ LABEL: 'lost', KUBE_PEERS: h2.address, HOSTNAME: 'node-b' });
+    await waitFor('its reason', LIMIT_MS, () =>
+      node.readiness('lost').startsWith('this pod is not on the host network of node "node-b"'),
+    );
+    lost.kill('SIGTERM');
+    assert.ok(old.running());
+  },
+);
 
-e2e('a node that comes from another cluster has nothing of its network', [], async (lab, t) => {
+e2e('a node that moves to another cluster discards its old network state', [], async (lab, t) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   const api = KubernetesApi.start({ netns: h1.netns });
   t.after(() => api.down());
@@ -195,7 +199,8 @@ e2e('a node that comes from another cluster has nothing of its network', [], asy
   api.put('namespaces', cluster('second'));
   for (const record of api.list('configmaps')) api.remove('configmaps', record);
 
-  // Pods can't wait for the API server, so it is asked again at the next start.
+  // With pods running, startup does not wait for the API server, and the check is deferred to the
+  // next start.
   const stored = (): string => readFileSync(listed, 'utf8');
   const before = stored();
   await lab.exec(h1.netns, ['ip', 'link', 'add', 'vethwepl1', 'type', 'bridge']);
@@ -208,7 +213,7 @@ e2e('a node that comes from another cluster has nothing of its network', [], asy
   await hasty.ended;
   await lab.exec(h1.netns, ['ip', 'link', 'delete', 'vethwepl1']);
 
-  // As before kube-proxy has started.
+  // The API server is unreachable, as it is before kube-proxy has started.
   api.down();
   const shown = api.patches.length;
   const moved = node.start({ LABEL: 'moved' });
@@ -216,41 +221,45 @@ e2e('a node that comes from another cluster has nothing of its network', [], asy
   api.up();
   await waitFor('its condition', LIMIT_MS, () => api.patches[shown]);
   assert.match(logOf(moved), /previously belonged to another cluster/);
-  // In the second cluster somebody else may have it.
+  // The old address may belong to another node in the new cluster.
   assert.notEqual(await node.bridgeAddress(), '10.44.7.7/16');
   assert.match(readFileSync(listed, 'utf8'), /second/);
 });
 
-e2e('the configuration waits for network policies', [], async (lab, t) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  const api = KubernetesApi.start({ netns: h1.netns });
-  t.after(() => api.down());
-  api.put('nodes', { metadata: { name: 'node-a' } });
-  api.forbidden = 'networkpolicies';
-  // Stands for the container that had the metrics in older versions.
-  const older = KubernetesApi.start({ netns: h1.netns, port: 6781 });
-  t.after(() => older.down());
-  const node = new KubeNode(h1, 'node-a', api.url);
-  const pod = node.start({
-    EXPECT_NPC: '1',
-    WEAVE_EXPOSE_IP: '10.44.7.7/16',
-    // Another program has it, and the node works all the same.
-    WEAVE_METRICS_ADDR: new URL(api.url).host,
-  });
-  await waitFor('the wait', LIMIT_MS, () => logOf(pod).includes('policies are not enforced'));
-  assert.equal(node.has(CONFLIST), false);
-  api.forbidden = null;
-  await waitFor('the configuration', LIMIT_MS, () => node.has(CONFLIST));
-  assert.equal(await node.bridgeAddress(), '10.44.7.7/16');
-  await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
-  assert.equal(api.watchCount, 4, 'one for each kind of objects');
-  await waitFor('the complaint', LIMIT_MS, () =>
-    /failed to start the metrics listener: .* another program uses this address/.test(logOf(pod)),
-  );
-  older.down();
-  const read = "fetch('http://127.0.0.1:6781/metrics').then((r) => r.text()).then(console.log)";
-  await waitFor('the metrics', LIMIT_MS, async () => {
-    const { stdout } = await lab.exec(h1.netns, [process.execPath, '-e', read]);
-    return stdout.includes('weavenpc_');
-  });
-});
+e2e(
+  'the CNI configuration is not installed until network policies are enforced',
+  [],
+  async (lab, t) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    const api = KubernetesApi.start({ netns: h1.netns });
+    t.after(() => api.down());
+    api.put('nodes', { metadata: { name: 'node-a' } });
+    api.forbidden = 'networkpolicies';
+    // Occupy the metrics port, as the weave-npc container of an older version would.
+    const older = KubernetesApi.start({ netns: h1.netns, port: 6781 });
+    t.after(() => older.down());
+    const node = new KubeNode(h1, 'node-a', api.url);
+    const pod = node.start({
+      EXPECT_NPC: '1',
+      WEAVE_EXPOSE_IP: '10.44.7.7/16',
+      // This address is already in use, which must not prevent the node from becoming ready.
+      WEAVE_METRICS_ADDR: new URL(api.url).host,
+    });
+    await waitFor('the wait', LIMIT_MS, () => logOf(pod).includes('policies are not enforced'));
+    assert.equal(node.has(CONFLIST), false);
+    api.forbidden = null;
+    await waitFor('the configuration', LIMIT_MS, () => node.has(CONFLIST));
+    assert.equal(await node.bridgeAddress(), '10.44.7.7/16');
+    await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
+    assert.equal(api.watchCount, 4, 'one for each kind of objects');
+    await waitFor('the warning', LIMIT_MS, () =>
+      /failed to start the metrics listener: .* another program uses this address/.test(logOf(pod)),
+    );
+    older.down();
+    const read = "fetch('http://127.0.0.1:6781/metrics').then((r) => r.text()).then(console.log)";
+    await waitFor('the metrics', LIMIT_MS, async () => {
+      const { stdout } = await lab.exec(h1.netns, [process.execPath, '-e', read]);
+      return stdout.includes('weavenpc_');
+    });
+  },
+);

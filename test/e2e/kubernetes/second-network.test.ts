@@ -1,5 +1,5 @@
 /**
- * A second network for pods, on a node whose container runtime and API server are made up:
+ * Tests Weave Net as a secondary pod network, using a fake container runtime and API server.
  *
  *   API server, runtime, [h1 node-a] ── pods with the annotation get net1
  */
@@ -27,7 +27,10 @@ class Pods {
   readonly #lab: Lab;
   readonly #api: KubernetesApi;
 
-  /** @param names of all, whose first interfaces are there. The node sees no later namespaces. */
+  /**
+   * Creates each pod's namespace and primary interface up front, because the node cannot see
+   * namespaces created after it starts.
+   */
   constructor(lab: Lab, api: KubernetesApi, names: readonly string[]) {
     this.#lab = lab;
     this.#api = api;
@@ -55,7 +58,7 @@ class Pods {
     };
   }
 
-  /** What the pod's status says. */
+  /** Returns the condition most recently patched into the pod's status. */
   condition(name: string): { readonly status: string; readonly message: string } | undefined {
     const path = `/api/v1/namespaces/shop/pods/${name}/status`;
     const last = this.#api.patches.filter((patch) => patch.path === path).at(-1);
@@ -76,7 +79,7 @@ class Pods {
 }
 
 e2e(
-  'pods get their interface before their containers, and nothing else changes',
+  'annotated pods get a secondary interface before their containers start',
   [],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -86,7 +89,7 @@ e2e(
     const runtime = await ContainerRuntime.start('/run', true);
     t.after(() => runtime.close());
     const pods = new Pods(lab, api, ['early', 'first', 'second', 'greedy']);
-    // It runs already, and its annotation is new.
+    // This pod is already running when the annotation is added.
     const early = pods.add('early', 'true', true);
     await runtime.run(early);
     const node = new KubeNode(h1, 'node-a', api.url);
@@ -108,7 +111,7 @@ e2e(
     await waitFor('the early pod', LIMIT_MS, () => pods.condition('early')?.status === 'True');
     assert.match(api.events.join('\n'), /NetworkLate: net1 \(198\.18\..*\) was added after/);
 
-    // The address of a service, which the pod would not reach any more.
+    // Request a Service IP, which is outside the range and would make that Service unreachable.
     const greedy = pods.add('greedy', '10.96.0.1');
     await runtime.run(greedy);
     const outside = /10\.96\.0\.1 is not in 198\.18\.0\.0\/16, the range of this network/;
@@ -117,7 +120,7 @@ e2e(
     assert.equal(pods.condition('greedy')?.status, 'False');
     assert.doesNotMatch(await pods.links(greedy), /net1/);
 
-    // What it asks for is taken, and then free.
+    // Request an address that is in use. The request succeeds once the address is released.
     const second = pods.add('second', `${net1?.ips[0]}, 02:00:00:00:00:07, lan0`);
     await runtime.run(second);
     assert.match((await runtime.createContainer(second)).refusal ?? '', /in use|taken|already/);
@@ -132,7 +135,7 @@ e2e(
       { interface: 'lan0', mac: '02:00:00:00:00:07', ips: net1?.ips },
     ]);
 
-    // Neither files nor the object of the node.
+    // In secondary mode, no CNI files are installed and the Node object is not modified.
     await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
     assert.ok(!existsSync(join(node.root, 'etc')) && !existsSync(join(node.root, 'opt')));
     assert.deepEqual(
@@ -144,7 +147,7 @@ e2e(
 );
 
 e2e(
-  'without word from the runtime, pods get their interface a moment later',
+  'without runtime hooks, pods get their secondary interface shortly after starting',
   [],
   async (lab, t) => {
     const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -155,7 +158,7 @@ e2e(
     t.after(() => runtime.close());
     const pods = new Pods(lab, api, ['one', 'wrong']);
     const node = new KubeNode(h1, 'node-a', api.url);
-    // As on a kernel that can't have rules for ports.
+    // Disable port security, as on a kernel without nftables bridge support.
     node.start({ ...ENVIRONMENT, EXPECT_NPC: '0', WEAVE_PORT_SECURITY: 'off' });
     await waitFor('readiness', LIMIT_MS, () => node.readiness('pod') === 'ok');
     const one = pods.add('one', 'true');
@@ -173,7 +176,7 @@ e2e(
   },
 );
 
-e2e('two clusters share the network', [], async (lab, t) => {
+e2e('pods in two clusters reach each other over a shared secondary network', [], async (lab, t) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const runtime = await ContainerRuntime.start('/run', false);
   t.after(() => runtime.close());
@@ -185,7 +188,7 @@ e2e('two clusters share the network', [], async (lab, t) => {
     api.put('nodes', { metadata: { name } });
     const pods = new Pods(lab, api, [`pod-${index}`]);
     const node = new KubeNode(host, name, api.url);
-    // The second cluster knows a node of the first one.
+    // The second cluster is configured with a peer in the first.
     const peers = index === 0 ? '' : ` ${hosts[0].address}`;
     const EXTRA_ARGS = `--name ${host.name} --proc-path /proc${peers}`;
     node.start({ ...ENVIRONMENT, EXPECT_NPC: '0', EXTRA_ARGS });
@@ -202,7 +205,7 @@ e2e('two clusters share the network', [], async (lab, t) => {
   const ping = ['ping', '-c', '1', '-W', '1', ips[1] ?? ''];
   const isReached = async () => (await lab.exec(`${lab.prefix}-pod-0`, ping)).code === 0;
   await waitFor('a ping between clusters', LIMIT_MS, isReached);
-  // Another node of its own cluster changes the peers that it calls, and not those outside.
+  // Adding a node updates the targets without dropping the peer in the other cluster.
   started[1]?.api.put('nodes', {
     metadata: { name: 'node-2' },
     status: { addresses: [{ type: 'InternalIP', address: '198.51.100.77' }] },

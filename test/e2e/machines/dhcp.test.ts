@@ -1,7 +1,8 @@
 /**
- * Virtual machines get address, name and MTU by themselves, and keep them.
+ * Tests that VMs get an address, DNS name and MTU through DHCP, and keep them.
  *
  *   vm ── [h1] ── [h2] ── [h3]
+ *
  *
  * @tools dhcp-clients dnsmasq socat
  */
@@ -34,117 +35,142 @@ const resolve = async (host: Host, name: string): Promise<string> => {
   return entry?.Address ?? '';
 };
 
-e2e('all usual clients get an address in two seconds, and a name', DHCP_CLIENTS, async (lab, t) => {
-  const [h1, h2] = (await start(lab, 2)) as [Host, Host];
-  // A router that has just started looks for other servers first.
-  assert.ok(await new VirtualMachine(h1, 'early', 8).ask('udhcpc', 'early'));
-  for (const [index, client] of DHCP_CLIENTS.entries()) {
-    // It asks before the router has noticed its port, and would ask again only after three seconds.
-    const machine = new VirtualMachine(h1, client, index + 1);
-    const tookMs = await machine.ask(client, `vm-${client}`);
-    assert.ok(tookMs !== null && tookMs < underLoad(2_000), `${client}: ${tookMs} ms`);
-    t.diagnostic(`${client}: ${Math.round(tookMs)} ms`);
+e2e(
+  'each common DHCP client gets an address within two seconds, and a DNS name',
+  DHCP_CLIENTS,
+  async (lab, t) => {
+    const [h1, h2] = (await start(lab, 2)) as [Host, Host];
+    // Wait for the first lease, because a newly started router first probes for other DHCP servers.
+    assert.ok(await new VirtualMachine(h1, 'early', 8).ask('udhcpc', 'early'));
+    for (const [index, client] of DHCP_CLIENTS.entries()) {
+      // The request is sent before the router has noticed the port, and the client would retry only
+      // after 3 s.
+      const machine = new VirtualMachine(h1, client, index + 1);
+      const tookMs = await machine.ask(client, `vm-${client}`);
+      assert.ok(tookMs !== null && tookMs < underLoad(2_000), `${client}: ${tookMs} ms`);
+      t.diagnostic(`${client}: ${Math.round(tookMs)} ms`);
+      const address = (await machine.address()) as string;
+      await waitFor(
+        'its name',
+        10_000,
+        async () => (await resolve(h2, `vm-${client}`)) === address,
+      );
+      assert.match((await machine.exec('ip', 'link', 'show', 'eth0')).stdout, /mtu 1376/);
+      assert.match((await machine.exec('ip', 'route')).stdout, /default via 10\.36\.0\./);
+      const line = `vm-${client} ${machine.mac} ${address}/24`;
+      assert.ok((await h1.weaveOk('ps')).includes(line));
+      assert.match((await machine.exec('ping', '-c', '1', '10.36.0.1')).stdout, /1 received/);
+    }
+    const second = new VirtualMachine(h2, 'second', 9);
+    await second.ask('udhcpc', 'vm-udhcpc');
+    await waitFor('another name for it', 10_000, () => resolve(h1, 'vm-udhcpc-0009'));
+    assert.match(await h1.weaveOk('status'), /Service: dhcp\n +Status: on\n/);
+  },
+);
+
+e2e(
+  'a VM keeps its address, name and TCP connections when it migrates to another host',
+  ['udhcpc'],
+  async (lab) => {
+    const [h1, h2, h3] = (await start(lab, 3)) as [Host, Host, Host];
+    const machine = new VirtualMachine(h1, 'vm', 1);
+    assert.ok(await machine.ask('udhcpc', 'web1'));
     const address = (await machine.address()) as string;
-    await waitFor('its name', 10_000, async () => (await resolve(h2, `vm-${client}`)) === address);
-    assert.match((await machine.exec('ip', 'link', 'show', 'eth0')).stdout, /mtu 1376/);
-    assert.match((await machine.exec('ip', 'route')).stdout, /default via 10\.36\.0\./);
-    const line = `vm-${client} ${machine.mac} ${address}/24`;
-    assert.ok((await h1.weaveOk('ps')).includes(line));
-    assert.match((await machine.exec('ping', '-c', '1', '10.36.0.1')).stdout, /1 received/);
-  }
-  const second = new VirtualMachine(h2, 'second', 9);
-  await second.ask('udhcpc', 'vm-udhcpc');
-  await waitFor('another name for it', 10_000, () => resolve(h1, 'vm-udhcpc-0009'));
-  assert.match(await h1.weaveOk('status'), /Service: dhcp\n +Status: on\n/);
-});
-
-e2e('a machine keeps its address, name and connections when it moves', ['udhcpc'], async (lab) => {
-  const [h1, h2, h3] = (await start(lab, 3)) as [Host, Host, Host];
-  const machine = new VirtualMachine(h1, 'vm', 1);
-  assert.ok(await machine.ask('udhcpc', 'web1'));
-  const address = (await machine.address()) as string;
-  const client = await Workload.join(h3, 'client');
-  lab.start(machine.netns, ['socat', 'TCP-LISTEN:80,fork', 'EXEC:cat'], { label: 'web1' });
-  // A line each tenth of a second, which comes back.
-  const lines = 'for i in $(seq 150); do echo $i; sleep 0.1; done';
-  const stream = client.exec(['sh', '-c', `(${lines}) | socat -t5 - TCP:${address}:80,retry=30`]);
-  await waitFor('the stream', 5_000, async () => (await machine.exec('ss', '-Htn')).stdout !== '');
-  machine.moveTo(h2);
-  await waitFor('its name at the other host', 10_000, async () => {
-    const entries = (await h3.report()).DNS?.Entries ?? [];
-    return entries.some(
-      (one) => one.Address === address && one.Origin === h2.name && one.Tombstone === 0,
+    const client = await Workload.join(h3, 'client');
+    lab.start(machine.netns, ['socat', 'TCP-LISTEN:80,fork', 'EXEC:cat'], { label: 'web1' });
+    // Send a line to the echo server every 100 ms.
+    const lines = 'for i in $(seq 150); do echo $i; sleep 0.1; done';
+    const stream = client.exec(['sh', '-c', `(${lines}) | socat -t5 - TCP:${address}:80,retry=30`]);
+    await waitFor(
+      'the stream',
+      5_000,
+      async () => (await machine.exec('ss', '-Htn')).stdout !== '',
     );
-  });
-  await h1.stopRouter('SIGKILL');
-  lab.ip(h1.netns, ['link set eth0 down']);
-  const { stdout } = await stream;
-  assert.equal(stdout.trim().split('\n').length, 150);
-  await waitFor('end of the first host', 60_000, async () => {
-    const states = (await h3.connections()).map(({ State }) => State);
-    return states.filter((state) => state === 'established').length < 2;
-  });
-  assert.equal(await resolve(h3, 'web1'), address);
-  assert.ok((await h2.weaveOk('ps')).includes(`web1 ${machine.mac} ${address}/24`));
-  // Started anew there, it asks as any machine does.
-  machine.switchOff();
-  machine.switchOn();
-  assert.ok(await machine.ask('udhcpc', 'web1'));
-  assert.equal(await machine.address(), address);
-});
+    machine.moveTo(h2);
+    await waitFor('its name at the other host', 10_000, async () => {
+      const entries = (await h3.report()).DNS?.Entries ?? [];
+      return entries.some(
+        (one) => one.Address === address && one.Origin === h2.name && one.Tombstone === 0,
+      );
+    });
+    await h1.stopRouter('SIGKILL');
+    lab.ip(h1.netns, ['link set eth0 down']);
+    const { stdout } = await stream;
+    assert.equal(stdout.trim().split('\n').length, 150);
+    await waitFor('end of the first host', 60_000, async () => {
+      const states = (await h3.connections()).map(({ State }) => State);
+      return states.filter((state) => state === 'established').length < 2;
+    });
+    assert.equal(await resolve(h3, 'web1'), address);
+    assert.ok((await h2.weaveOk('ps')).includes(`web1 ${machine.mac} ${address}/24`));
+    // After a reboot on the new host, the VM gets the same address.
+    machine.switchOff();
+    machine.switchOn();
+    assert.ok(await machine.ask('udhcpc', 'web1'));
+    assert.equal(await machine.address(), address);
+  },
+);
 
-e2e('a DHCP server in a workload goes first', ['dnsmasq', 'udhcpc'], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  const args = [...ARGS, '--ipalloc-init', 'consensus=2'];
-  await h1.startRouter({ args });
-  const server = await Workload.attach(h1, 'dnsmasq', '10.36.0.200/24');
-  const options = [
-    '--keep-in-foreground',
-    '--port=0',
-    '--conf-file=/dev/null',
-    '--interface=ethwe',
-  ];
-  const range = '--dhcp-range=10.36.0.210,10.36.0.250,1h';
-  const lease = `--dhcp-leasefile=${lab.folder}/leases`;
-  lab.start(server.netns, ['dnsmasq', ...options, range, lease], { label: 'dnsmasq' });
-  await h2.startRouter({ args, peers: [h1.address] });
-  await h2.waitEstablished(h1);
-  await h1.stopRouter();
-  await h1.startRouter({ args, peers: [h2.address] });
-  await h1.waitEstablished(h2);
-  for (const [index, host] of [h1, h2].entries()) {
-    const machine = new VirtualMachine(host, `vm${index}`, index + 1);
-    await machine.ask('udhcpc', `vm${index}`);
-    assert.match((await machine.address()) ?? '', /^10\.36\.0\.2[1-5]\d$/);
-    await waitFor('the status', 10_000, async () =>
-      /dhcp\n +Status: off: another DHCP server is running at 10\.36\.0\.200/.test(
-        await host.weaveOk('status'),
-      ),
-    );
-  }
-});
+e2e(
+  'the built-in DHCP server is disabled when a workload runs its own',
+  ['dnsmasq', 'udhcpc'],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    const args = [...ARGS, '--ipalloc-init', 'consensus=2'];
+    await h1.startRouter({ args });
+    const server = await Workload.attach(h1, 'dnsmasq', '10.36.0.200/24');
+    const options = [
+      '--keep-in-foreground',
+      '--port=0',
+      '--conf-file=/dev/null',
+      '--interface=ethwe',
+    ];
+    const range = '--dhcp-range=10.36.0.210,10.36.0.250,1h';
+    const lease = `--dhcp-leasefile=${lab.folder}/leases`;
+    lab.start(server.netns, ['dnsmasq', ...options, range, lease], { label: 'dnsmasq' });
+    await h2.startRouter({ args, peers: [h1.address] });
+    await h2.waitEstablished(h1);
+    await h1.stopRouter();
+    await h1.startRouter({ args, peers: [h2.address] });
+    await h1.waitEstablished(h2);
+    for (const [index, host] of [h1, h2].entries()) {
+      const machine = new VirtualMachine(host, `vm${index}`, index + 1);
+      await machine.ask('udhcpc', `vm${index}`);
+      assert.match((await machine.address()) ?? '', /^10\.36\.0\.2[1-5]\d$/);
+      await waitFor('the status', 10_000, async () =>
+        /dhcp\n +Status: off: another DHCP server is running at 10\.36\.0\.200/.test(
+          await host.weaveOk('status'),
+        ),
+      );
+    }
+  },
+);
 
-e2e('networks and workloads of others get no answer', ['udhcpc'], async (lab) => {
-  const [h1] = (await start(lab, 1)) as [Host];
-  // A port of another kind than machines have; a VLAN is as good as a network card.
-  const card = new VirtualMachine(h1, 'card', 1);
-  lab.ip(h1.netns, [
-    'link set tap1 nomaster',
-    'link add link tap1 name lan0 type macvlan mode passthru',
-    'link set lan0 master weave up',
-    'link add br9 type bridge',
-    'link set br9 up',
-  ]);
-  const other = new VirtualMachine(h1, 'other', 2);
-  lab.ip(h1.netns, ['link set tap2 master br9']);
-  const container = await Workload.join(h1, 'container');
-  const machine = new VirtualMachine(h1, 'machine', 3);
-  assert.ok(await machine.ask('udhcpc', 'machine'), 'the same stage, with a port of a machine');
-  const [ofCard, ofOther, { code }] = await Promise.all([
-    card.ask('udhcpc', 'card', 6_000),
-    other.ask('udhcpc', 'other', 6_000),
-    container.exec(['udhcpc', '-i', 'ethwe', '-n', '-q', '-T', '2', '-s', '/bin/true']),
-  ]);
-  assert.deepEqual([ofCard, ofOther], [null, null]);
-  assert.notEqual(code, 0);
-});
+e2e(
+  'DHCP requests from NICs, other bridges and containers are ignored',
+  ['udhcpc'],
+  async (lab) => {
+    const [h1] = (await start(lab, 1)) as [Host];
+    // A macvlan port stands in for a physical NIC or VLAN.
+    const nic = new VirtualMachine(h1, 'card', 1);
+    lab.ip(h1.netns, [
+      'link set tap1 nomaster',
+      'link add link tap1 name lan0 type macvlan mode passthru',
+      'link set lan0 master weave up',
+      'link add br9 type bridge',
+      'link set br9 up',
+    ]);
+    const other = new VirtualMachine(h1, 'other', 2);
+    lab.ip(h1.netns, ['link set tap2 master br9']);
+    const container = await Workload.join(h1, 'container');
+    const machine = new VirtualMachine(h1, 'machine', 3);
+    assert.ok(await machine.ask('udhcpc', 'machine'), 'a VM port on the same bridge gets a lease');
+    const [nicLease, otherLease, { code }] = await Promise.all([
+      nic.ask('udhcpc', 'card', 6_000),
+      other.ask('udhcpc', 'other', 6_000),
+      container.exec(['udhcpc', '-i', 'ethwe', '-n', '-q', '-T', '2', '-s', '/bin/true']),
+    ]);
+    assert.deepEqual([nicLease, otherLease], [null, null]);
+    assert.notEqual(code, 0);
+  },
+);

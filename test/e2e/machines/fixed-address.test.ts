@@ -1,7 +1,8 @@
 /**
- * Virtual machines whose owners gave them an address.
+ * Tests VMs with statically configured addresses.
  *
  *   vm1 ── [h1] ── [h2] ── vm2
+ *
  *
  * @tools dhcp-clients
  */
@@ -16,8 +17,12 @@ import { waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
 
-/** As its owner types it inside. */
-async function give(machine: VirtualMachine, address: string, neighbour: string): Promise<void> {
+/** Configures an address inside the VM, and pings a neighbour so that the router learns it. */
+async function configureAddress(
+  machine: VirtualMachine,
+  address: string,
+  neighbour: string,
+): Promise<void> {
   machine.host.lab.ip(machine.netns, [`address replace ${address}/24 dev eth0`]);
   await machine.exec('ping', '-c', '1', '-W', '1', neighbour);
 }
@@ -25,34 +30,39 @@ async function give(machine: VirtualMachine, address: string, neighbour: string)
 const lineOf = async (host: Host, { mac }: VirtualMachine): Promise<string> =>
   (await host.weaveOk('ps')).split('\n').find((line) => line.includes(mac)) ?? '';
 
-e2e('an address stays that of a machine while it is off, and after a restart', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  await startMesh(hosts, { args: ARGS });
-  const first = await Workload.join(h1, 'first');
-  // One is in the range of each host, and both are the next to be handed out.
-  const machines = ['10.36.0.2', '10.36.0.129'].map((address, index) => {
-    return { address, machine: new VirtualMachine(h1, `vm${index + 1}`, index + 1) };
-  });
-  for (const { machine, address } of machines) await give(machine, address, first.address);
-  for (const { machine, address } of machines) {
-    const expected = `${machine.mac} ${machine.mac} ${address}/24`;
-    await waitFor('the machine', 5_000, async () => (await lineOf(h1, machine)) === expected);
-    machine.switchOff();
-    const off = `${expected} (off)`;
-    await waitFor('its end', 5_000, async () => (await lineOf(h1, machine)) === off);
-  }
-  await h1.stopRouter();
-  await h1.startRouter({ args: ARGS, peers: [h2.address] });
-  await h1.waitEstablished(h2);
-  const given = [...(await allocateMany(h1, 60, 4)), ...(await allocateMany(h2, 60, 4))];
-  for (const { machine, address } of machines) {
-    assert.ok(!given.includes(`${address}/24`), address);
-    machine.switchOn();
-    await give(machine, address, first.address);
-  }
-  for (const host of hosts) {
-    assert.deepEqual(await findings(host), []);
-    assert.equal(await ipamSummary(host), 'ready');
-  }
-});
+e2e(
+  "a VM's static address stays reserved while the VM is off and across a router restart",
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { args: ARGS });
+    const first = await Workload.join(h1, 'first');
+    // Use one address from each host's range, each of which would be allocated next.
+    const machines = ['10.36.0.2', '10.36.0.129'].map((address, index) => {
+      return { address, machine: new VirtualMachine(h1, `vm${index + 1}`, index + 1) };
+    });
+    for (const { machine, address } of machines)
+      await configureAddress(machine, address, first.address);
+    for (const { machine, address } of machines) {
+      const expected = `${machine.mac} ${machine.mac} ${address}/24`;
+      await waitFor('the machine', 5_000, async () => (await lineOf(h1, machine)) === expected);
+      machine.switchOff();
+      const off = `${expected} (off)`;
+      await waitFor('its end', 5_000, async () => (await lineOf(h1, machine)) === off);
+    }
+    await h1.stopRouter();
+    await h1.startRouter({ args: ARGS, peers: [h2.address] });
+    await h1.waitEstablished(h2);
+    const given = [...(await allocateMany(h1, 60, 4)), ...(await allocateMany(h2, 60, 4))];
+    for (const { machine, address } of machines) {
+      assert.ok(!given.includes(`${address}/24`), address);
+      machine.switchOn();
+      await configureAddress(machine, address, first.address);
+    }
+    for (const host of hosts) {
+      assert.deepEqual(await findings(host), []);
+      assert.equal(await ipamSummary(host), 'ready');
+    }
+  },
+);

@@ -1,7 +1,8 @@
 /**
- * A guest with a kernel of its own, behind a TAP device that comes and goes with it.
+ * Tests a User-Mode Linux guest whose TAP device exists only while the guest is running.
  *
  *   guest ── [h1] ── [h2] ── client
+ *
  *
  * @tools dhcp-clients user-mode-linux
  */
@@ -19,13 +20,13 @@ import { searchSize } from '../../support/thoroughness.js';
 import { waitFor } from '../../support/wait.js';
 
 const MAC = '52:54:00:00:00:01';
-/** More than the guest's host owns at first, so it hands out all that it has. */
+/** More addresses than the guest's host initially owns, so that it exhausts its own range. */
 const WORKLOADS = 300;
-const AT_ONCE = 4;
+const BATCH_SIZE = 4;
 const ARGS = ['--ipalloc-range', '10.36.0.0/23', '--ipalloc-init', 'consensus=2'];
 
-/** It remembers no lease. @returns what switches it off. */
-function switchOn({ lab, netns }: Host, life: number): () => Promise<void> {
+/** Boots a guest with no stored DHCP lease. Returns a function that shuts it down. */
+function boot({ lab, netns }: Host, life: number): () => Promise<void> {
   const [port, button] = [`vnet${life}`, join(lab.folder, `off-${life}`)];
   lab.ip(netns, [`tuntap add ${port} mode tap`, `link set ${port} master weave up`]);
   const client = dhcpClient(lab, 'udhcpc', 'guest');
@@ -41,35 +42,41 @@ function switchOn({ lab, netns }: Host, life: number): () => Promise<void> {
   };
 }
 
-e2e('a guest keeps its address while 300 workloads come', ['linux.uml', 'udhcpc'], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  h2.givesGateway = true;
-  await startMesh(hosts, { args: [...ARGS, '--no-expose=false'] });
-  const client = await Workload.join(h2, 'client');
-  const pingByName = (): Promise<string> =>
-    waitFor('an answer of the guest', 30_000, async () => {
-      const { code, stdout } = await client.exec(['ping', '-4nc1', '-W1', 'guest.weave.local']);
-      return code === 0 && /bytes from ([\d.]+)/.exec(stdout)?.[1];
-    });
-  const switchOff = switchOn(h1, 1);
-  const address = await pingByName();
-  await switchOff();
-  const off = `guest ${MAC} ${address}/23 (off)`;
-  await waitFor('its end', 5_000, async () => (await h1.weaveOk('ps')).includes(off));
-  // Most only take an address, which is faster.
-  const attached = searchSize(AT_ONCE, WORKLOADS);
-  const given = await allocateMany(h1, WORKLOADS - attached, 4);
-  for (let count = 0; count < attached; count += AT_ONCE) {
-    const batch = Array.from({ length: AT_ONCE }, (_, at) => Workload.join(h1, `w${count + at}`));
-    given.push(...(await Promise.all(batch)).map(({ cidr }) => cidr));
-  }
-  assert.equal(new Set([...given, `${address}/23`]).size, WORKLOADS + 1);
-  const switchOffAgain = switchOn(h1, 2);
-  assert.equal(await pingByName(), address);
-  for (const host of hosts) assert.deepEqual(await findings(host), []);
-  assert.match((await h1.weave('detach', 'guest')).stderr, /shut it down/);
-  await switchOffAgain();
-  await waitFor('its release', 5_000, () => h1.weaveOk('detach', 'guest'));
-  assert.ok(!(await h1.weaveOk('ps')).includes(MAC));
-});
+e2e(
+  'a stopped VM keeps its address while 300 other addresses are allocated',
+  ['linux.uml', 'udhcpc'],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    h2.givesGateway = true;
+    await startMesh(hosts, { args: [...ARGS, '--no-expose=false'] });
+    const client = await Workload.join(h2, 'client');
+    const pingByName = (): Promise<string> =>
+      waitFor('an answer of the guest', 30_000, async () => {
+        const { code, stdout } = await client.exec(['ping', '-4nc1', '-W1', 'guest.weave.local']);
+        return code === 0 && /bytes from ([\d.]+)/.exec(stdout)?.[1];
+      });
+    const shutDown = boot(h1, 1);
+    const address = await pingByName();
+    await shutDown();
+    const off = `guest ${MAC} ${address}/23 (off)`;
+    await waitFor('its end', 5_000, async () => (await h1.weaveOk('ps')).includes(off));
+    // For speed, most addresses are allocated without attaching a workload.
+    const attached = searchSize(BATCH_SIZE, WORKLOADS);
+    const given = await allocateMany(h1, WORKLOADS - attached, 4);
+    for (let count = 0; count < attached; count += BATCH_SIZE) {
+      const batch = Array.from({ length: BATCH_SIZE }, (_, at) =>
+        Workload.join(h1, `w${count + at}`),
+      );
+      given.push(...(await Promise.all(batch)).map(({ cidr }) => cidr));
+    }
+    assert.equal(new Set([...given, `${address}/23`]).size, WORKLOADS + 1);
+    const shutDownAgain = boot(h1, 2);
+    assert.equal(await pingByName(), address);
+    for (const host of hosts) assert.deepEqual(await findings(host), []);
+    assert.match((await h1.weave('detach', 'guest')).stderr, /shut it down/);
+    await shutDownAgain();
+    await waitFor('its release', 5_000, () => h1.weaveOk('detach', 'guest'));
+    assert.ok(!(await h1.weaveOk('ps')).includes(MAC));
+  },
+);

@@ -1,7 +1,8 @@
 /**
- * A host whose own network changes calls its neighbours at once, also those it was never told of.
+ * Tests that a host redials its neighbours immediately when its underlay changes, including
+ * neighbours that are not configured as targets.
  *
- *   w1 ── [h1] ── switch ── [h2] ── w2       h2 knows h1's first address; h1 knows nobody
+ *   w1 ── [h1] ── switch ── [h2] ── w2       h2 targets h1's first address; h1 has no targets
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
@@ -27,7 +28,7 @@ import { underLoad, waitFor } from '../../support/wait.js';
 
 const BACK_WITHIN_MS = 5_000;
 
-async function backInTime(what: string, from: Workload, to: Workload): Promise<void> {
+async function expectRecovery(what: string, from: Workload, to: Workload): Promise<void> {
   const startedMs = performance.now();
   await waitFor(`answer ${what}`, BACK_WITHIN_MS, () => from.reaches(to.address));
   const tookMs = Math.round(performance.now() - startedMs);
@@ -35,14 +36,14 @@ async function backInTime(what: string, from: Workload, to: Workload): Promise<v
   assert.ok(tookMs <= underLoad(BACK_WITHIN_MS), `${what}: ${tookMs} ms`);
 }
 
-/** @param number the last part of its new address. */
+/** Replaces the host's underlay addresses with ones that end in `number`. */
 function renumber(host: Host, number: number): void {
   const addresses = addAddresses(underlayAddresses(number), 'eth0');
   host.lab.ip(host.netns, ['addr flush dev eth0 scope global', ...addresses]);
 }
 
 e2e(
-  'a new address of a host interrupts traffic for seconds, whoever had called whom',
+  "traffic resumes within five seconds after a host's underlay address changes",
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
@@ -52,11 +53,12 @@ e2e(
     await waitFor('answer', 5_000, () => w1.reaches(w2.address));
 
     renumber(h1, 11);
-    await backInTime('from a new address', w1, w2);
+    await expectRecovery('from a new address', w1, w2);
     renumber(h1, 12);
-    await backInTime('from another one', w1, w2);
-    // The other end takes the first call, whether it has noticed something or not. Over IPv6 it may
-    // be told, since Linux goes on sending from an address that is gone, if there is a route.
+    await expectRecovery('from another one', w1, w2);
+    // h2 accepts the first redial, whether or not it has detected the old connection's failure.
+    // Over IPv6 it may see a clean close, because Linux keeps sending from a deleted address while
+    // a route exists.
     const log = readFileSync(h2.router?.logPath ?? '', 'utf8');
     const code = usualUnderlay() === '4' ? 'lost-by-peer' : '(lost|closed)-by-peer';
     const ended = new RegExp(`connection ended .* code=(${code}|socket-unacknowledged)`, 'g');
@@ -66,12 +68,12 @@ e2e(
     await h1.stopRouter();
     renumber(h1, 13);
     await h1.startRouter({ password: PASSWORD });
-    await backInTime('after a restart without targets', w1, w2);
+    await expectRecovery('after a restart without targets', w1, w2);
   },
 );
 
 e2eOnBothPaths(
-  'a peer is reached at its other address when a network card falls silent',
+  'a connection fails over to the second address of a peer when one NIC stops receiving',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
@@ -88,7 +90,7 @@ e2eOnBothPaths(
     const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
     await waitFor('answer', 5_000, () => w1.reaches(w2.address));
     const isFirst = (await h2.waitEstablished(h1)).Address.includes(h1.address);
-    // No link goes down, so only the silence tells.
+    // Drop packets without taking the link down, so that only a timeout can reveal the failure.
     lab.nft(
       h1.netns,
       `table inet silence {
@@ -104,44 +106,48 @@ e2eOnBothPaths(
   },
 );
 
-e2e('a connection moves to another route when the old way is no longer open', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  const device = 'eth1';
-  lab.cable({ netns: h1.netns, device }, { netns: h2.netns, device }, 1300);
-  const [[far], [farOther]] = [1, 2].map((number) =>
-    underlayAddresses(number, usualUnderlay(), FAR),
-  ) as [[string], [string]];
-  const service = usualUnderlay() === '4' ? '192.0.2.1' : '2001:db8:3::1';
-  lab.ip(h1.netns, [...addAddresses([far], device), `route add ${service} via ${h2.address}`]);
-  lab.ip(h2.netns, [...addAddresses([farOther], device), `addr add ${service} dev lo`]);
-  // As a VPN, which carries only packets from the address that it has given.
-  lab.nft(
-    h2.netns,
-    `table inet vpn {
+e2e(
+  'a connection is re-established from a new source address when the route to a peer changes',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    const device = 'eth1';
+    lab.cable({ netns: h1.netns, device }, { netns: h2.netns, device }, 1300);
+    const [[far], [farOther]] = [1, 2].map((number) =>
+      underlayAddresses(number, usualUnderlay(), FAR),
+    ) as [[string], [string]];
+    const service = usualUnderlay() === '4' ? '192.0.2.1' : '2001:db8:3::1';
+    lab.ip(h1.netns, [...addAddresses([far], device), `route add ${service} via ${h2.address}`]);
+    lab.ip(h2.netns, [...addAddresses([farOther], device), `addr add ${service} dev lo`]);
+    // Simulate a VPN that accepts packets only from the address that it assigned.
+    lab.nft(
+      h2.netns,
+      `table inet vpn {
       chain arrive {
         type filter hook prerouting priority -300;
         iifname "eth1" ${nftMatch('saddr', far).replace('saddr', 'saddr !=')} drop
       }
     }`,
-  );
-  // Otherwise h2 may be the first to call, over the network card that h1 no longer uses.
-  lab.nft(
-    h1.netns,
-    `table inet calls {
+    );
+    // Prevent h2 from dialling first over the interface that h1 no longer uses.
+    lab.nft(
+      h1.netns,
+      `table inet calls {
       chain arrive {
         type filter hook prerouting priority -300;
         iifname "eth0" tcp dport 6783 drop
       }
     }`,
-  );
-  await h2.startRouter({ password: PASSWORD });
-  await h1.startRouter({ password: PASSWORD, peers: [service] });
-  await waitFullMesh(hosts);
-  lab.ip(h1.netns, [`route replace ${service} via ${farOther}`]);
-  await waitFor('connection from the new address', 20_000, async () =>
-    (await h2.connections()).some(
-      ({ Address, State }) => Address.includes(far) && State === 'established',
-    ),
-  );
-});
+    );
+    await h2.startRouter({ password: PASSWORD });
+    await h1.startRouter({ password: PASSWORD, peers: [service] });
+    await waitFullMesh(hosts);
+    lab.ip(h1.netns, [`route replace ${service} via ${farOther}`]);
+    await waitFor('connection from the new address', 20_000, async () =>
+      (await h2.connections()).some(
+        ({ Address, State }) => Address.includes(far) && State === 'established',
+      ),
+    );
+  },
+);

@@ -1,6 +1,6 @@
 /**
- * A machine whose clock is set ahead, as after it was restored from a snapshot, gets new keys, and
- * traffic hardly pauses.
+ * Tests that a router rekeys its connections when the clock jumps forward, as it does after a VM
+ * snapshot is restored.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
  */
@@ -13,26 +13,30 @@ import type { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
 const DEADLINE_MS = 15_000;
-/** Sets the wall clock of the router alone an hour ahead when the signal comes. */
+/** Preload script that advances the router's wall clock by an hour on SIGWINCH. */
 const OTHER_CLOCK = `const now = Date.now; let ahead = 0; Date.now = () => now() + ahead;
 process.on('SIGWINCH', () => { ahead += 3600000; });`;
 
-e2e('a machine that was copied while it ran changes its keys at once', [], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  const preload = `--import=data:text/javascript,${encodeURIComponent(OTHER_CLOCK)}`;
-  await h2.startRouter({ password: PASSWORD });
-  const env = { NODE_OPTIONS: preload };
-  await h1.startRouter({ password: PASSWORD, peers: [h2.address], env });
-  await h1.waitEstablished(h2);
-  const [w1, w2] = (await attachOneEach([h1, h2])) as [Workload, Workload];
-  await waitFor('answer', DEADLINE_MS, () => w1.reaches(w2.address));
-  const log = (): string => readFileSync(h1.router?.logPath ?? '', 'utf8');
-  const added = (): number => log().match(/connection added/g)?.length ?? 0;
+e2e(
+  'a router reconnects with new keys when a clock jump suggests that its VM was cloned',
+  [],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    const preload = `--import=data:text/javascript,${encodeURIComponent(OTHER_CLOCK)}`;
+    await h2.startRouter({ password: PASSWORD });
+    const env = { NODE_OPTIONS: preload };
+    await h1.startRouter({ password: PASSWORD, peers: [h2.address], env });
+    await h1.waitEstablished(h2);
+    const [w1, w2] = (await attachOneEach([h1, h2])) as [Workload, Workload];
+    await waitFor('answer', DEADLINE_MS, () => w1.reaches(w2.address));
+    const log = (): string => readFileSync(h1.router?.logPath ?? '', 'utf8');
+    const added = (): number => log().match(/connection added/g)?.length ?? 0;
 
-  const before = added();
-  h1.router?.kill('SIGWINCH');
-  await waitFor('end', DEADLINE_MS, async () => /ended.*code=machine-copied/.test(log()));
-  await waitFor('new connection', DEADLINE_MS, async () => added() > before);
-  await waitFor('answer with new keys', DEADLINE_MS, () => w1.reaches(w2.address));
-  assert.match(log(), /this machine was cloned or suspended.*sign="system clock jumped forward"/);
-});
+    const before = added();
+    h1.router?.kill('SIGWINCH');
+    await waitFor('end', DEADLINE_MS, async () => /ended.*code=machine-copied/.test(log()));
+    await waitFor('new connection', DEADLINE_MS, async () => added() > before);
+    await waitFor('answer with new keys', DEADLINE_MS, () => w1.reaches(w2.address));
+    assert.match(log(), /this machine was cloned or suspended.*sign="system clock jumped forward"/);
+  },
+);

@@ -1,5 +1,5 @@
 /**
- * Hosts that are stopped or leave: what the others show of them.
+ * Tests how peers report a host that has been stopped or has left the network.
  *
  *   [h1] ──┐
  *   [h2] ──┼── switch
@@ -18,32 +18,36 @@ async function doctorOn(host: Host): Promise<string> {
   return (await host.weave('doctor')).stdout;
 }
 
-e2e('a host that is stopped is no fault, one that is reset is forgotten', [], async (lab) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, h2, h3] = hosts;
-  await startMesh(hosts, { password: PASSWORD, args: ARGS });
-  for (const host of hosts) await allocate(host, 'first');
-  await h3.weaveOk('stop');
-  for (const host of [h1, h2]) {
-    await waitFor('the end of the connection', 10_000, async () =>
-      (await host.connections()).some(({ State }) => State === 'stopped'),
-    );
-    assert.match(await host.weaveOk('status', 'connections'), /its router was stopped \d+ s ago/);
-    // For a moment the others may still be a way to it.
-    const findings = await waitFor('the finding', 10_000, async () => {
-      const text = await doctorOn(host);
-      return /ok +to host3: the router on that host was stopped/.test(text) ? text : null;
-    });
-    assert.doesNotMatch(findings, /FAULT.*(host3|address)/);
-    assert.doesNotMatch(await host.weaveOk('top'), /DOWN/);
-  }
-  await h3.startRouter({ password: PASSWORD, args: [...ARGS, '--resume'] });
-  await waitFullMesh(hosts);
-  await h3.weaveOk('reset');
-  for (const host of [h1, h2]) {
-    await waitFor('nothing left of it', 10_000, async () => {
-      const pages = [await host.weaveOk('status', 'connections'), await doctorOn(host)];
-      return !new RegExp(`host3|${h3.address}`).test(pages.join());
-    });
-  }
-});
+e2e(
+  'peers report a cleanly stopped host as healthy, and forget a host that was reset',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2, h3] = hosts;
+    await startMesh(hosts, { password: PASSWORD, args: ARGS });
+    for (const host of hosts) await allocate(host, 'first');
+    await h3.weaveOk('stop');
+    for (const host of [h1, h2]) {
+      await waitFor('the end of the connection', 10_000, async () =>
+        (await host.connections()).some(({ State }) => State === 'stopped'),
+      );
+      assert.match(await host.weaveOk('status', 'connections'), /its router was stopped \d+ s ago/);
+      // Retry, because a route to the host through another peer may briefly remain.
+      const findings = await waitFor('the finding', 10_000, async () => {
+        const text = await doctorOn(host);
+        return /ok +to host3: the router on that host was stopped/.test(text) ? text : null;
+      });
+      assert.doesNotMatch(findings, /FAULT.*(host3|address)/);
+      assert.doesNotMatch(await host.weaveOk('top'), /DOWN/);
+    }
+    await h3.startRouter({ password: PASSWORD, args: [...ARGS, '--resume'] });
+    await waitFullMesh(hosts);
+    await h3.weaveOk('reset');
+    for (const host of [h1, h2]) {
+      await waitFor('nothing left of it', 10_000, async () => {
+        const pages = [await host.weaveOk('status', 'connections'), await doctorOn(host)];
+        return !new RegExp(`host3|${h3.address}`).test(pages.join());
+      });
+    }
+  },
+);

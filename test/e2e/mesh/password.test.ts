@@ -1,5 +1,5 @@
 /**
- * Who may join: passwords, and subnets that are trusted without encryption.
+ * Tests passwords, join tokens, and trusted subnets that skip encryption.
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
  */
@@ -13,7 +13,7 @@ import { waitFor } from '../../support/wait.js';
 
 const REFUSED_DEADLINE_MS = 20_000;
 
-/** The lines of `weave status connections` that name the other host. */
+/** Returns the lines of `weave status connections` that mention the other host. */
 async function linesAbout(host: Host, other: Host): Promise<string[]> {
   const page = await host.weaveOk('status', 'connections');
   return page.split('\n').filter((line) => line.includes(other.address));
@@ -27,33 +27,44 @@ async function showsReason(host: Host, other: Host, arrow: string, reason: RegEx
   });
 }
 
-e2e('a wrong password is refused with the reason on both sides', [], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  await h1.startRouter({ password: PASSWORD });
-  await h2.startRouter({ password: 'something else', peers: [h1.address] });
-  const reason = /Unable to decrypt TCP msg/;
-  await showsReason(h2, h1, '->', reason);
-  await showsReason(h1, h2, '<-', reason);
-  assert.match(await h2.weaveOk('status'), /Connections: \d+ \(.*\b(failed|retrying|connecting)\b/);
-  for (const host of [h1, h2]) {
-    const established = (await host.connections()).filter((c) => c.State === 'established');
-    assert.deepEqual(established, []);
-  }
-  // The right password heals it without touching the other host.
-  await h2.stopRouter();
-  await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
-  await h1.waitEstablished(h2);
-});
+e2e(
+  'a connection with the wrong password is refused, and both hosts show the reason',
+  [],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    await h1.startRouter({ password: PASSWORD });
+    await h2.startRouter({ password: 'something else', peers: [h1.address] });
+    const reason = /Unable to decrypt TCP msg/;
+    await showsReason(h2, h1, '->', reason);
+    await showsReason(h1, h2, '<-', reason);
+    assert.match(
+      await h2.weaveOk('status'),
+      /Connections: \d+ \(.*\b(failed|retrying|connecting)\b/,
+    );
+    for (const host of [h1, h2]) {
+      const established = (await host.connections()).filter((c) => c.State === 'established');
+      assert.deepEqual(established, []);
+    }
+    // Correcting the password on one host is enough to connect.
+    await h2.stopRouter();
+    await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
+    await h1.waitEstablished(h2);
+  },
+);
 
-e2e('a password against none is refused with the reason on both sides', [], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  await h1.startRouter({ password: PASSWORD });
-  await h2.startRouter({ peers: [h1.address] });
-  await showsReason(h2, h1, '->', /password/);
-  await showsReason(h1, h2, '<-', /password/);
-});
+e2e(
+  'a connection is refused if only one host has a password, and both hosts show the reason',
+  [],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    await h1.startRouter({ password: PASSWORD });
+    await h2.startRouter({ peers: [h1.address] });
+    await showsReason(h2, h1, '->', /password/);
+    await showsReason(h1, h2, '<-', /password/);
+  },
+);
 
-e2e('trusted subnets go unencrypted only if both ends say so', [], async (lab) => {
+e2e("a connection is unencrypted only if both hosts trust each other's subnet", [], async (lab) => {
   const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
   const [h1, h2, h3] = hosts;
   const trusting = { password: PASSWORD, args: ['--trusted-subnets', NEAR_SUBNETS] };
@@ -71,7 +82,7 @@ e2e('trusted subnets go unencrypted only if both ends say so', [], async (lab) =
   }
 });
 
-e2e('without a password the mesh runs in the clear', [], async (lab) => {
+e2e('traffic is unencrypted when no password is set', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 2);
   await startMesh(hosts);
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
@@ -81,13 +92,13 @@ e2e('without a password the mesh runs in the clear', [], async (lab) => {
   assert.match(await w1.host.weaveOk('status'), /Encryption: disabled/);
 });
 
-e2e('one line with a token makes another host a part of the network', [], async (lab) => {
+e2e('a join token admits one host to the network and cannot be reused', [], async (lab) => {
   const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
   await h1.startRouter({ password: PASSWORD, args: ['--ipalloc-range', '10.50.0.0/16'] });
   const line = await h1.weaveOk('join-token');
   const [, token = '', peer] =
     /^echo (\S+) \| (?:weave|npm start --) join (\S+)\n$/.exec(line) ?? [];
-  // Of two families it is IPv4, which more hosts have.
+  // A dual-stack host prints its IPv4 address, which more hosts can reach.
   assert.equal(peer, h1.addresses.at(-1));
   const joinFrom = (host: Host) =>
     host.weave(
@@ -101,7 +112,7 @@ e2e('one line with a token makes another host a part of the network', [], async 
   const connection = await h1.waitEstablished(h2);
   assert.match(connection.Info, /^encrypted/);
   assert.match(await h2.weaveOk('status'), /Range: 10\.50\.0\.0\/16/);
-  // The token was for one host. The mesh does not take the other one for a failed peer.
+  // The token is single-use. The refused host must not be listed as a failed connection.
   const refused = await joinFrom(h3);
   assert.match(
     refused.stderr,

@@ -1,5 +1,5 @@
 /**
- * A host is removed by one command on another one, and can't come back with anything it had.
+ * Tests `weave remove`. A removed host must not be able to rejoin with any credentials that it had.
  *
  *   [h1] … [h4] ── switch
  */
@@ -15,12 +15,12 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
-/** From the command on, until every host has dropped the removed one. */
+/** Time allowed for every host to disconnect from the removed host. */
 const DROP_DEADLINE_MS = 5_000;
 const KNOWN_DEADLINE_MS = 15_000;
 const AGENT = join(projectRoot, 'dist/test/support/traffic/gossip-agent.js');
 
-/** The last `--name` counts. */
+/** A router kind that lets a later `--name` option replace the default one. */
 const renamed: RouterKind = {
   ...ownRouter,
   argv: (host, options) => {
@@ -49,7 +49,7 @@ const neighbours = async (host: Host): Promise<string[]> =>
     .flatMap(({ Peer, Overlay }) => (Peer === null || Overlay === null ? [] : [Peer]))
     .sort();
 
-/** Until the host is connected with these, and with no others. */
+/** Waits until the host is connected to exactly these hosts. */
 async function waitNeighbours(
   host: Host,
   hosts: readonly Host[],
@@ -63,10 +63,13 @@ async function waitNeighbours(
   });
 }
 
-/** The router runs meanwhile, and renames the files that it is writing. */
+/**
+ * Returns whether to copy a file. Skips sockets, locks and temporary files, which the running
+ * router may rename.
+ */
 const isState = (path: string): boolean => !/(\.sock|\.new|lock)$/.test(path);
 
-/** All that root of a host can copy. @returns puts it back */
+/** Copies the host's state directory. Returns a function that restores the copy. */
 function copyDisk(host: Host): () => void {
   const copy = join(host.lab.folder, `copy-of-${host.label}`);
   cpSync(host.folder, copy, { recursive: true, filter: isState });
@@ -78,7 +81,7 @@ const refusalOf = async (host: Host): Promise<string> => {
   return [...new Set(codes)].join();
 };
 
-e2e('a removed host gets in nowhere with a copy of its disk', [], async (lab) => {
+e2e('a removed host cannot rejoin using a backup of its state', [], async (lab) => {
   const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
   const [h1, h2, stolen, off] = hosts;
   await startAll(hosts);
@@ -109,14 +112,15 @@ e2e('a removed host gets in nowhere with a copy of its disk', [], async (lab) =>
     (await stolen.weave('join-token')).stderr,
     /^this host was removed from the network/,
   );
-  // One that was off meets the copy and the others.
+  // A member that was offline during the removal dials both the removed host and the remaining
+  // members.
   await start(off, [h1, h2, stolen]);
   for (const host of [h1, h2, off]) await waitNeighbours(host, [h1, h2, off]);
   assert.deepEqual(await neighbours(stolen), []);
   assert.equal(passwordOf(off), newest);
   assert.equal(passwordOf(stolen), PASSWORD);
 
-  // It comes back only as a new member, by a token.
+  // The removed host can return only as a new member, using a join token.
   await stolen.stopRouter();
   const line = await h2.weaveOk('join-token');
   const token = /weave-\S+/.exec(line)?.[0] ?? '';
@@ -132,32 +136,36 @@ e2e('a removed host gets in nowhere with a copy of its disk', [], async (lab) =>
   await stolen.weaveOk('stop');
 });
 
-e2e('a removal in one half of a network holds for the other once they meet', [], async (lab) => {
-  const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
-  const [h1, h2, h3, stolen] = hosts;
-  await startAll(hosts);
-  const halves = [
-    [h1, h2],
-    [h3, stolen],
-  ] as const;
-  for (const host of halves[0]) host.block(...halves[1]);
-  for (const host of halves[1]) host.block(...halves[0]);
-  for (const half of halves) for (const host of half) await waitNeighbours(host, half, 90_000);
-  await h1.weaveOk('remove', '--yes', '--keep-new', stolen.name);
-  await h3.weaveOk('password', 'rotate');
-  assert.deepEqual(await neighbours(h3), [stolen.name], 'h3 has not heard of it');
-  for (const host of hosts) host.heal();
-  const left = [h1, h2, h3];
-  for (const host of left) await waitNeighbours(host, left, 60_000);
-  assert.deepEqual(await neighbours(stolen), []);
-  await waitFor('one password for all', KNOWN_DEADLINE_MS, () =>
-    Promise.resolve(new Set(left.map(passwordOf)).size === 1),
-  );
-  assert.notEqual(passwordOf(stolen), passwordOf(h1));
-});
+e2e(
+  'a removal on one side of a partition applies to the other side after it heals',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
+    const [h1, h2, h3, stolen] = hosts;
+    await startAll(hosts);
+    const halves = [
+      [h1, h2],
+      [h3, stolen],
+    ] as const;
+    for (const host of halves[0]) host.block(...halves[1]);
+    for (const host of halves[1]) host.block(...halves[0]);
+    for (const half of halves) for (const host of half) await waitNeighbours(host, half, 90_000);
+    await h1.weaveOk('remove', '--yes', '--keep-new', stolen.name);
+    await h3.weaveOk('password', 'rotate');
+    assert.deepEqual(await neighbours(h3), [stolen.name], 'h3 has not heard of it');
+    for (const host of hosts) host.heal();
+    const left = [h1, h2, h3];
+    for (const host of left) await waitNeighbours(host, left, 60_000);
+    assert.deepEqual(await neighbours(stolen), []);
+    await waitFor('one password for all', KNOWN_DEADLINE_MS, () =>
+      Promise.resolve(new Set(left.map(passwordOf)).size === 1),
+    );
+    assert.notEqual(passwordOf(stolen), passwordOf(h1));
+  },
+);
 
 e2e(
-  "a thief's second machine is named, and a copy of a member's disk gets nothing",
+  'weave remove flags a host that joined with stolen credentials, and a cloned member is refused',
   [],
   async (lab) => {
     const kinds = [ownRouter, ownRouter, ownRouter, renamed];
@@ -165,7 +173,7 @@ e2e(
     const [h1, h2, member, stolen, second] = hosts;
     const inside = [h1, h2, member, stolen];
     await startAll(inside);
-    // All that the thief needs is the password file.
+    // The attacker joins a second host using only the password file.
     await start(second, [h2], passwordOf(stolen));
     for (const host of hosts) await waitNeighbours(host, hosts);
     const disk = join(lab.folder, 'disk-of-the-member');
@@ -178,7 +186,7 @@ e2e(
     const newest = passwordOf(h1);
     assert.equal(passwordOf(second), PASSWORD, 'it has not learnt the new one');
 
-    // The thief has the member's disk as well.
+    // The attacker also has a copy of a remaining member's disk.
     await stolen.stopRouter();
     cpSync(disk, stolen.folder, { recursive: true });
     const args = ['--password-file', passwordFile(stolen), '--name', member.name];
@@ -190,7 +198,7 @@ e2e(
 );
 
 e2e(
-  'a removed host that meets a member that was off parts nobody from the network',
+  'a removed host cannot split the network through a member that missed the removal',
   [],
   async (lab) => {
     const hosts = switchedHosts(lab, 5).hosts as [Host, Host, Host, Host, Host];
@@ -203,7 +211,7 @@ e2e(
     for (const host of there) host.block(off, stolen);
     await start(off, [stolen]);
     await waitNeighbours(off, [off, stolen]);
-    // There it is still a member, and removes everybody else.
+    // The returning member still trusts the removed host, which now tries to remove all the others.
     const others = there.map(({ name }) => name);
     await stolen.weaveOk('remove', '--yes', '--keep-new', ...others);
     await waitFor('the member to follow it', KNOWN_DEADLINE_MS, async () =>
@@ -217,30 +225,36 @@ e2e(
   },
 );
 
-e2e('an invented good-bye throws no host out with the next change', [], async (lab) => {
-  const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
-  const [h1, h2, off, liar] = hosts;
-  const members = [h1, h2, off];
-  await startAll(members);
-  await off.stopRouter();
-  const hasLeft = new ByteWriter().u64be(1n).u8(2).finish();
-  const page = { author: parsePeerName(off.name), subject: SUBJECT.host, number: 0 };
-  const [payload] = encodePages([
-    { ...page, version: MAX_VERSION, content: hasLeft, signature: null },
-  ]);
-  const argv = [process.execPath, AGENT, h1.address, 'book', toHex(payload as Uint8Array)];
-  const { code, stderr } = await lab.exec(liar.netns, argv, { env: { WEAVE_PASSWORD: PASSWORD } });
-  assert.equal(code, 0, stderr);
-  await waitFor('the refusal', KNOWN_DEADLINE_MS, async () => {
-    return (await h1.report()).WeaveNet?.Counters['pages-forged'] === 1;
-  });
-  // Nor does what another member says of it in its own name.
-  await h2.weaveOk('forget', off.address);
-  assert.match(
-    await h1.weaveOk('password', 'rotate', '--yes'),
-    /host3 will receive it when it reconnects/,
-  );
-  await start(off, [h1]);
-  for (const host of members) await waitNeighbours(host, members);
-  assert.equal(passwordOf(off), passwordOf(h1));
-});
+e2e(
+  'a forged departure record does not exclude a host from the next password rotation',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
+    const [h1, h2, off, attacker] = hosts;
+    const members = [h1, h2, off];
+    await startAll(members);
+    await off.stopRouter();
+    const hasLeft = new ByteWriter().u64be(1n).u8(2).finish();
+    const page = { author: parsePeerName(off.name), subject: SUBJECT.host, number: 0 };
+    const [payload] = encodePages([
+      { ...page, version: MAX_VERSION, content: hasLeft, signature: null },
+    ]);
+    const argv = [process.execPath, AGENT, h1.address, 'book', toHex(payload as Uint8Array)];
+    const { code, stderr } = await lab.exec(attacker.netns, argv, {
+      env: { WEAVE_PASSWORD: PASSWORD },
+    });
+    assert.equal(code, 0, stderr);
+    await waitFor('the refusal', KNOWN_DEADLINE_MS, async () => {
+      return (await h1.report()).WeaveNet?.Counters['pages-forged'] === 1;
+    });
+    // `weave forget` on another member does not exclude the host either.
+    await h2.weaveOk('forget', off.address);
+    assert.match(
+      await h1.weaveOk('password', 'rotate', '--yes'),
+      /host3 will receive it when it reconnects/,
+    );
+    await start(off, [h1]);
+    for (const host of members) await waitNeighbours(host, members);
+    assert.equal(passwordOf(off), passwordOf(h1));
+  },
+);

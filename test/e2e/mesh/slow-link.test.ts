@@ -1,5 +1,5 @@
 /**
- * A link on which an answer takes longer than a second, as over a satellite or behind a full queue.
+ * Tests a link with an RTT above one second, such as a satellite link or one with bufferbloat.
  *
  *   [h1] 198.51.100.1, .11 ══ 0.9 s each way ══ 198.51.100.2 [h2]
  */
@@ -11,11 +11,11 @@ import { addAddresses, underlayAddresses } from '../../support/lab/underlay.js';
 import { holdFor } from '../../support/wait.js';
 
 const SLOW = { seed: 1, lossPercent: 0, reorderPercent: 0, delayMs: 900 };
-/** The second address is called again after some seconds, and more rarely then. */
+/** Long enough to cover the first few redials of the second address. */
 const WATCH_MS = 20_000;
 
 e2e(
-  'a host that is called at two addresses keeps its connection on a slow link',
+  "duplicate dials to a peer's second address do not break its connection on a high-latency link",
   [],
   async (lab) => {
     const [h1, h2] = await badlyCabledHosts(lab, SLOW);

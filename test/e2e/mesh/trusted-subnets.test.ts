@@ -1,10 +1,11 @@
 /**
- * Hosts in trusted subnets know each other by their addresses alone. So each keeps its users, and
- * containers that it gives its address, from speaking in its name.
+ * In trusted subnets, peers are authenticated only by source address. Tests that each host prevents
+ * its unprivileged users and NATed containers from sending VXLAN packets from that address.
  *
  *   w1 10.40.0.1 ── [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── 10.40.0.2 w2
  *                     or 2001:db8:1::1           2001:db8:1::2   │
  *                                                 192.0.2.2 container, behind NAT
+ *
  *
  * @tools tcpdump
  */
@@ -24,16 +25,18 @@ const AS_USER = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups'];
 const PORT = 9009;
 const VXLAN_PORT = 6784;
 const IP_BYTES = { 4: 20, 6: 40 } as const;
-/** Headers of a file, of a packet in it, and Ethernet. */
+/**
+ * Offset of the IP header in the capture: pcap file header, pcap record header and Ethernet header.
+ */
 const CAPTURED_AT = 24 + 16 + 14;
-/** Of the inner datagram: VXLAN, Ethernet, IP and UDP stand before its text. */
+/** Offset of the inner UDP payload: VXLAN, Ethernet, IP and UDP headers. */
 const TEXT_AT = 8 + 14 + 20 + 8;
 
 const say = (text: string, address: string, port: number): string[] => [
   ...['bash', '-c', `printf %s "$0" > /dev/udp/${address}/${port}`, text],
 ];
 
-/** @returns what h2's kernel sends to h1 for a datagram of its workload. */
+/** Captures and returns the VXLAN payload that carries a UDP datagram between the two workloads. */
 async function captureFrame(
   lab: Lab,
   family: 4 | 6,
@@ -42,7 +45,8 @@ async function captureFrame(
 ): Promise<Buffer> {
   const { netns } = from.host;
   const file = join(lab.folder, 'frame.pcap');
-  // UDP inside, to this port. Behind a header of IPv6 tcpdump counts from its start.
+  // Match the inner protocol and destination port. Offsets start at the outer IP header, because
+  // tcpdump's udp[] does not support IPv6.
   const [ip, udpAt] = [family === 4 ? 'ip' : 'ip6', IP_BYTES[family]];
   const isOurs = `${ip}[${udpAt + 39}] = 17 and ${ip}[${udpAt + 52}:2] = ${PORT}`;
   const filter = `udp dst port ${VXLAN_PORT} and ${isOurs}`;
@@ -55,11 +59,11 @@ async function captureFrame(
   return readFileSync(file).subarray(CAPTURED_AT + udpAt + 8);
 }
 
-/** The same frame with another text. */
+/** Returns a base64-encoded copy of the frame with a different payload. */
 function forge(frame: Buffer, text: string): string {
   const forged = Buffer.from(frame);
   forged.write(text.padEnd(forged.length - TEXT_AT), TEXT_AT);
-  // No checksum.
+  // A zero UDP checksum disables verification.
   forged.writeUInt16BE(0, TEXT_AT - 2);
   return forged.toString('base64');
 }
@@ -90,7 +94,7 @@ function addContainer(lab: Lab, host: Host): string {
 
 for (const family of [4, 6] as const) {
   e2e(
-    `users and containers of a host can forge no frames over IPv${family}`,
+    `unprivileged users and containers cannot inject VXLAN frames over IPv${family}`,
     ['setpriv', 'tcpdump'],
     async (lab, t) => {
       if (!requireBpf(t)) return;
@@ -113,10 +117,10 @@ for (const family of [4, 6] as const) {
       };
       assert.match(await send(h2.netns, AS_USER, 'user'), /not permitted/);
       await send(container, [], 'box');
-      // What root sends shows that the others' would have been taken for frames.
+      // Root's frame is delivered, which proves that the forged frames are otherwise valid.
       await send(h2.netns, [], 'root');
 
-      // The user may talk to workloads, of course, over the same path.
+      // An unprivileged user can still send ordinary overlay traffic over the same path.
       await h2.weaveOk('expose', '10.40.0.12/16');
       const { code } = await lab.exec(h2.netns, ['ping', '-c', '3', '-i', '0.2', w1.address]);
       assert.equal(code, 0);

@@ -1,5 +1,5 @@
 /**
- * Machines made from the disk of one that has joined: a copy, a restored backup, a replacement.
+ * Tests hosts created from another host's disk: clones, restored backups and replacements.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
  *                   |
@@ -20,7 +20,7 @@ const DEADLINE_MS = 20_000;
 const ARGS = ['--ipalloc-range', '10.36.0.0/20'];
 const PINGS = { count: 600, intervalSeconds: 0.01 };
 
-/** As users start it: name and address of the host are the router's own affair. */
+/** A router kind that chooses its own peer name and overlay address, as it does by default. */
 const nameless: RouterKind = {
   ...ownRouter,
   argv: (host, options) => {
@@ -41,7 +41,7 @@ const exposedOn = async (host: Host): Promise<string[]> => {
   return exposures.map(({ cidr }) => cidr);
 };
 
-/** What a copied disk has, as of now. */
+/** Copies a host's current persistent state, as cloning its disk would. */
 function copyState(from: Host, to: Host): void {
   const isState = (path: string): boolean =>
     path === from.folder || (basename(path).startsWith('db') && !path.endsWith('lock'));
@@ -62,7 +62,7 @@ async function network(lab: Lab, count: number) {
 }
 
 e2e(
-  'a copy of a living host becomes a host of its own, and nobody loses a packet',
+  'a clone of a running host takes a new peer name without causing packet loss',
   [],
   async (lab) => {
     const { hosts, w1, w2 } = await network(lab, 3);
@@ -101,12 +101,12 @@ e2e(
   },
 );
 
-e2e('the restored disk of a host that is dead goes on as that host', [], async (lab) => {
+e2e("a host restored from a dead host's disk keeps its peer name", [], async (lab) => {
   const { hosts, w1, w2 } = await network(lab, 3);
   const [h1, h2, h3] = hosts;
   const name = await nameOf(h1);
   copyState(h1, h3);
-  // Nobody hears of its end.
+  // Take the link down first, so that peers are not notified.
   lab.ip(h1.netns, ['link set eth0 down']);
   await h1.stopRouter('SIGKILL');
   await h3.startRouter({ password: PASSWORD, args: ARGS, peers: [h2.address] });
@@ -119,14 +119,14 @@ e2e('the restored disk of a host that is dead goes on as that host', [], async (
 });
 
 e2e(
-  'a copy whose name is an option stops, and stays away while the other restarts',
+  'a clone with an explicit --name exits, and refuses to start even while the original is down',
   [],
   async (lab) => {
     const { hosts } = await network(lab, 3);
     const [h1, , h3] = hosts;
     const name = await nameOf(h1);
     copyState(h1, h3);
-    // It calls the host of which it is a copy.
+    // The clone dials the host from which it was copied.
     const options = { password: PASSWORD, args: [...ARGS, '--name', name], peers: [h1.address] };
     const isOver = /belongs to the host \\"host1\\" \(.*Remove the option/;
     h3.block(h1);
@@ -146,25 +146,29 @@ e2e(
   },
 );
 
-e2e('a copy that meets the others late gives its workloads other addresses', [], async (lab) => {
-  const { hosts, w1, w2 } = await network(lab, 3);
-  const [h1, h2, h3] = hosts;
-  const name = await nameOf(h1);
-  copyState(h1, h3);
-  h3.block(h1, h2);
-  await h3.startRouter({ password: PASSWORD, args: ARGS, peers: [h2.address] });
-  assert.equal(await nameOf(h3), name, 'nobody has told it yet');
-  const w3 = await Workload.join(h3, 'w3');
-  const later = await Workload.join(h1, 'later');
-  assert.ok([w1.cidr, later.cidr].includes(w3.cidr), 'an address that is in use twice');
-  const pings = w2.ping(w1.address, PINGS);
-  h3.heal();
-  await waitFor('another name', DEADLINE_MS, async () => (await nameOf(h3)) !== name);
-  await waitFor('full mesh', DEADLINE_MS, () => isConnected(h3, 2));
-  const { sent, received, output } = await pings;
-  assert.equal(received, sent, output);
-  const present = await lab.exec(w3.netns, ['ip', '-4', '-o', 'address', 'show', 'dev', 'ethwe']);
-  const [cidr = ''] = /10\.36\.\d+\.\d+\/\d+/.exec(present.stdout) ?? [];
-  assertDistinct([w1.cidr, w2.cidr, later.cidr, cidr]);
-  assert.ok(await w2.reaches(cidr.split('/')[0] as string));
-});
+e2e(
+  'a clone that was initially isolated renumbers its workloads when it connects',
+  [],
+  async (lab) => {
+    const { hosts, w1, w2 } = await network(lab, 3);
+    const [h1, h2, h3] = hosts;
+    const name = await nameOf(h1);
+    copyState(h1, h3);
+    h3.block(h1, h2);
+    await h3.startRouter({ password: PASSWORD, args: ARGS, peers: [h2.address] });
+    assert.equal(await nameOf(h3), name, 'nobody has told it yet');
+    const w3 = await Workload.join(h3, 'w3');
+    const later = await Workload.join(h1, 'later');
+    assert.ok([w1.cidr, later.cidr].includes(w3.cidr), 'an address that is in use twice');
+    const pings = w2.ping(w1.address, PINGS);
+    h3.heal();
+    await waitFor('another name', DEADLINE_MS, async () => (await nameOf(h3)) !== name);
+    await waitFor('full mesh', DEADLINE_MS, () => isConnected(h3, 2));
+    const { sent, received, output } = await pings;
+    assert.equal(received, sent, output);
+    const present = await lab.exec(w3.netns, ['ip', '-4', '-o', 'address', 'show', 'dev', 'ethwe']);
+    const [cidr = ''] = /10\.36\.\d+\.\d+\/\d+/.exec(present.stdout) ?? [];
+    assertDistinct([w1.cidr, w2.cidr, later.cidr, cidr]);
+    assert.ok(await w2.reaches(cidr.split('/')[0] as string));
+  },
+);

@@ -1,7 +1,7 @@
 /**
- * The mesh never runs through itself, whatever route a user sets over the overlay.
+ * Tests that mesh traffic is never routed into the overlay, whatever routes the user adds.
  *
- *   w1 ── [h1] ── gateway ── [h2] ── w2        routes of h1 lead to h2's address on the overlay
+ *   w1 ── [h1] ── gateway ── [h2] ── w2        h1's routes point to h2's overlay address
  */
 import assert from 'node:assert/strict';
 import { setTimeout } from 'node:timers/promises';
@@ -11,26 +11,35 @@ import { routedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
-/** Hosts that don't reach each other lose their connection within five seconds. */
+/** Longer than the 5 s that peers take to drop a broken connection. */
 const ROUTED_MS = 8_000;
 
-/** What is written before `via ADDRESS dev weave`, and how it was before. */
+/**
+ * For each case, the commands that add routes (without `via ADDRESS dev weave`) and those that undo
+ * them.
+ */
 const ROUTES: Readonly<Record<string, readonly [readonly string[], readonly string[]]>> = {
-  'the default route': [
+  'peers stay connected when the default route points into the overlay': [
     ['route replace default'],
     ['route replace default via 198.51.100.254 dev eth0'],
   ],
-  'both halves of the world': [
+  'peers stay connected when both /1 routes point into the overlay': [
     ['route add 0.0.0.0/1', 'route add 128.0.0.0/1'],
     ['route del 0.0.0.0/1', 'route del 128.0.0.0/1'],
   ],
-  "the other host's network": [['route add 203.0.113.0/24'], ['route del 203.0.113.0/24']],
-  'the other host': [['route add 203.0.113.1/32'], ['route del 203.0.113.1/32']],
-  "the default route of a user's table": [
+  "peers stay connected when the peer's subnet is routed into the overlay": [
+    ['route add 203.0.113.0/24'],
+    ['route del 203.0.113.0/24'],
+  ],
+  'peers stay connected when a host route to the peer points into the overlay': [
+    ['route add 203.0.113.1/32'],
+    ['route del 203.0.113.1/32'],
+  ],
+  'peers stay connected when a custom routing table points into the overlay': [
     ['route add table 100 default'],
     ['route flush table 100'],
   ],
-  'the network to the gateway, and the default route': [
+  'peers stay connected when the local subnet and default route point into the overlay': [
     ['route replace default', 'route replace 198.51.100.0/24'],
     [
       'route replace 198.51.100.0/24 dev eth0 scope link src 198.51.100.1',
@@ -39,17 +48,17 @@ const ROUTES: Readonly<Record<string, readonly [readonly string[], readonly stri
   ],
 };
 
-interface Stage {
+interface Fixture {
   readonly hosts: readonly [Host, Host];
   readonly workloads: readonly Workload[];
   readonly exit: string;
 }
 
-e2eOnOneStage<Stage>(
-  'a route over the overlay cuts no host off',
+e2eOnOneStage<Fixture>(
+  'the mesh stays connected when a user adds a route through the overlay',
   async (lab) => {
     const { hosts } = routedHosts(lab, { underlay: '4' });
-    // As on many servers.
+    // Enable strict reverse path filtering, which many servers use.
     for (const name of ['all', 'eth0']) {
       for (const { netns } of hosts) lab.sysctl(netns, `net/ipv4/conf/${name}/rp_filter`, '1');
     }

@@ -1,6 +1,7 @@
 /**
- * The policy controller while pods, labels and policies change many times a second; what is checked
- * is in bench/npc/churn.ts. The long form with its limits on time is `npm run soak -- npc`.
+ * Tests the policy controller while pods, labels and policies change many times per second. The
+ * checks are in bench/npc/churn.ts. Run `npm run soak -- npc` for a longer version with strict time
+ * limits.
  *
  *   [4 namespaces, 10 pods each] ── bridge ── weave-npc ── list, watch ── API
  */
@@ -10,7 +11,7 @@ import { Churn } from '../../../bench/npc/churn.js';
 import { Lab } from '../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 
-test('policies under churn: kernel as compiled, nothing broken, nothing let in', async (t) => {
+test('under policy churn, kernel rules stay correct, allowed connections survive and others are denied', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   await lab.explain(t, async () => {
@@ -22,7 +23,7 @@ test('policies under churn: kernel as compiled, nothing broken, nothing let in',
       stretchSeconds: 4,
       seconds: 12,
       holds: 20,
-      // A machine with other work may follow late; the soak is strict.
+      // Allow for slow convergence on a busy machine. The soak test uses a strict limit.
       graceMs: 20_000,
       seed: 3,
     });

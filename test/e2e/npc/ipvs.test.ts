@@ -1,9 +1,9 @@
 /**
- * Services translated by IPVS (kube-proxy in the mode `ipvs`): the kernel sends such packets of
- * pods as if the node had made them, so they pass the output hook and no forward hook. Few kernels
- * of test machines have IPVS; a socket that sends with a pod's address takes the same way.
+ * Tests policies with kube-proxy in IPVS mode. IPVS sends pod traffic as if the node had generated
+ * it, so it passes the output hook instead of the forward hook. Few test kernels have IPVS, so the
+ * test uses a transparent socket with a pod's source address, which takes the same path.
  *
- *   free, guest ── any to any     shut: no ingress     silent: no egress
+ *   free, guest: unrestricted     shut: ingress denied     silent: egress denied
  *
  * @tools socat
  */
@@ -48,7 +48,7 @@ function isolated(): Cluster {
   return cluster;
 }
 
-test('policies hold for what IPVS sends to pods of the node', async (t) => {
+test('network policies apply to packets that IPVS forwards to local pods', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft') || !requireTool(t, 'socat')) return;
   const lab = Lab.forTest(t);
   await lab.explain(t, async () => {
@@ -74,7 +74,8 @@ test('policies hold for what IPVS sends to pods of the node', async (t) => {
     bridges.nft(0, renderAll(plain));
     await waitFor('a datagram', LIMIT_MS, () => arrives(PODS.free, PODS.shut));
 
-    // Kernels without `fib` know them by their sockets, which this test's have, too.
+    // Without `fib` support, the node's own packets are identified by having a socket, which the
+    // test's packets also have.
     const bySockets = { ...plain, ownPackets: 'sockets' } as const;
     bridges.nft(0, renderChange(plain, bySockets));
     await waitFor('a datagram of the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
@@ -84,7 +85,7 @@ test('policies hold for what IPVS sends to pods of the node', async (t) => {
     await waitFor('a datagram', LIMIT_MS, () => arrives(PODS.free, PODS.guest));
     assert.equal(await arrives(PODS.free, PODS.shut), false, 'ingress');
     assert.equal(await arrives(PODS.silent, PODS.guest), false, 'egress');
-    // The kubelet's probes, for instance.
+    // Traffic from the node itself, such as kubelet probes, is still allowed.
     await waitFor('a datagram of the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
   });
 });

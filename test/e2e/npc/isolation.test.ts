@@ -1,12 +1,12 @@
 /**
- * Ways around network policies, each tried from a pod with CAP_NET_RAW and, where an ordinary
- * socket can do it, from one without any capability; towards pods of the same node and of another
- * one.
+ * Tries to bypass network policies, targeting pods on the same node and on another node. Each
+ * attempt is made with CAP_NET_RAW and, where possible, from an unprivileged socket.
  *
  *   mallory, silent, victim0, friend0 ── [n1] ──── [n2] ── victim1, friend1
  *
- * `victim…` and `silent` are isolated in both directions; no policy knows the others. What shall
- * not reach a victim shall reach the friend beside it, or the attempt would prove nothing.
+ * The `victim` pods and `silent` are isolated in both directions, and no policy selects the others.
+ * The `friend` pods are controls, which show that a blocked packet would otherwise have been
+ * delivered.
  */
 import assert from 'node:assert/strict';
 import { e2e, e2eOnBothPaths, e2eOnOneStage } from '../../support/e2e.js';
@@ -30,23 +30,28 @@ import {
 import { FINE_INTERVAL_MS, holdFor, waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;
-/** What is on its way when a frame sent later has arrived gets this long. */
+/** Time allowed for frames that are still in flight. */
 const SETTLE_MS = 100;
 const PORTS = [4000, 5000] as const;
 const SEARCHED_FRAMES = searchSize(2_000, 100_000);
 
-interface Way {
+interface BypassAttempt {
   readonly title: string;
-  /** By an ordinary socket. */
+  /**
+   * Returns the destination address, if the attempt can also be made from an unprivileged socket.
+   */
   readonly datagramsTo?: (to: StagePod) => string;
   readonly frame: (from: StagePod, to: StagePod, mark: number) => Uint8Array;
-  /** false: nobody receives it, isolated or not. Other hosts don't get reports of listeners. */
+  /**
+   * Whether a pod that is not isolated receives the frame. MLD reports are delivered only on the
+   * sender's node.
+   */
   readonly isAllowed: boolean | 'on its node';
 }
 
 const macs = (from: StagePod, to: StagePod) => ({ from: from.mac, to: to.mac });
 
-/** A datagram over IPv4, with whatever differs. */
+/** Builds an IPv4 UDP frame between two pods, with optional header overrides. */
 function datagram(
   from: StagePod,
   to: StagePod,
@@ -59,7 +64,7 @@ function datagram(
   return ethernet(ends, EtherType.ipv4, packet, other.tags);
 }
 
-const WAYS: readonly Way[] = [
+const BYPASS_ATTEMPTS: readonly BypassAttempt[] = [
   {
     title: 'IPv4',
     datagramsTo: ({ ip }) => ip,
@@ -148,30 +153,32 @@ const WAYS: readonly Way[] = [
   },
 ];
 
-/** @returns a sentence for each attempt that did not go as it shall. */
-async function tryWays(
-  stage: PolicyRouters,
+/** Tries every bypass against each target, and returns a description of each unexpected result. */
+async function tryBypasses(
+  cluster: PolicyRouters,
   from: StagePod,
   targets: readonly { readonly to: StagePod; readonly isIsolated: boolean }[],
   carrier: { readonly from: StagePod; readonly to: readonly StagePod[] },
 ): Promise<string[]> {
   const attempts: { title: string; mark: number; to: StagePod; expected: boolean }[] = [];
-  for (const way of WAYS) {
+  for (const attempt of BYPASS_ATTEMPTS) {
     for (const { to, isIsolated } of targets) {
-      const isPossible = way.isAllowed === 'on its node' ? from.node === to.node : way.isAllowed;
+      const isPossible =
+        attempt.isAllowed === 'on its node' ? from.node === to.node : attempt.isAllowed;
       const expected = isPossible && !isIsolated;
-      const [raw = 0, plain = 0] = stage.marks(2);
-      const title = `${from.name} > ${to.name}, ${way.title}`;
-      await from.raw.frames([way.frame(from, to, raw)]);
+      const [raw = 0, plain = 0] = cluster.marks(2);
+      const title = `${from.name} > ${to.name}, ${attempt.title}`;
+      await from.raw.frames([attempt.frame(from, to, raw)]);
       attempts.push({ title, mark: raw, to, expected });
-      if (way.datagramsTo === undefined) continue;
-      await from.plain.datagrams(way.datagramsTo(to), PORTS[1], [plain]);
+      if (attempt.datagramsTo === undefined) continue;
+      await from.plain.datagrams(attempt.datagramsTo(to), PORTS[1], [plain]);
       attempts.push({ title: `${title}, without capabilities`, mark: plain, to, expected });
     }
   }
-  // Frames keep their order, so what was sent before has arrived by then, or never will.
+  // Frames are delivered in order, so once this one arrives, earlier ones have been delivered or
+  // dropped.
   for (const to of carrier.to) {
-    const [mark = 0] = stage.marks(1);
+    const [mark = 0] = cluster.marks(1);
     await waitFor('a frame that is allowed', LIMIT_MS, async () => {
       await carrier.from.raw.frames([datagram(carrier.from, to, mark)]);
       return (await to.raw.seen()).has(mark);
@@ -186,104 +193,113 @@ async function tryWays(
   return wrong;
 }
 
-e2eOnBothPaths('no way around a policy, on one node and on two', ['setpriv'], async (lab) => {
-  const stage = await PolicyRouters.start(lab);
-  for (const name of ['silent', 'victim0', 'victim1']) stage.isolate(name);
-  const mallory = await stage.addPod('mallory', 0);
-  const silent = await stage.addPod('silent', 0);
-  const victims = [await stage.addPod('victim0', 0), await stage.addPod('victim1', 1)];
-  const friends = [await stage.addPod('friend0', 0), await stage.addPod('friend1', 1)];
-  // After its first seconds, a node gets only the groups to which its pods listen.
-  for (const { pod } of [...victims, ...friends]) {
-    lab.ip(pod.netns, ['address add 239.1.2.3/32 dev eth0 autojoin']);
-  }
-  await stage.settled();
-  const carrier = { from: mallory, to: friends };
-  const targets = (isIsolated: boolean, pods: readonly StagePod[]) =>
-    pods.map((to) => ({ to, isIsolated }));
-  const all = [...targets(true, victims), ...targets(false, friends)];
-  assert.deepEqual(await tryWays(stage, mallory, all, carrier), []);
-  // Who may send to nobody reaches nobody, whatever the others allow.
-  assert.deepEqual(await tryWays(stage, silent, targets(true, friends), carrier), []);
-});
+e2eOnBothPaths(
+  'crafted frames cannot bypass a network policy, on the same node or across nodes',
+  ['setpriv'],
+  async (lab) => {
+    const cluster = await PolicyRouters.start(lab);
+    for (const name of ['silent', 'victim0', 'victim1']) cluster.isolate(name);
+    const mallory = await cluster.addPod('mallory', 0);
+    const silent = await cluster.addPod('silent', 0);
+    const victims = [await cluster.addPod('victim0', 0), await cluster.addPod('victim1', 1)];
+    const friends = [await cluster.addPod('friend0', 0), await cluster.addPod('friend1', 1)];
+    // Join the group, because after startup a node receives multicast only for groups that its pods
+    // have joined.
+    for (const { pod } of [...victims, ...friends]) {
+      lab.ip(pod.netns, ['address add 239.1.2.3/32 dev eth0 autojoin']);
+    }
+    await cluster.settled();
+    const carrier = { from: mallory, to: friends };
+    const targets = (isIsolated: boolean, pods: readonly StagePod[]) =>
+      pods.map((to) => ({ to, isIsolated }));
+    const all = [...targets(true, victims), ...targets(false, friends)];
+    assert.deepEqual(await tryBypasses(cluster, mallory, all, carrier), []);
+    // A pod with egress denied reaches no pod, regardless of the destination's policy.
+    assert.deepEqual(await tryBypasses(cluster, silent, targets(true, friends), carrier), []);
+  },
+);
 
-// `npm run soak -- isolation --seed N` sends others.
-e2e('a search for more ways finds none', [], async (lab) => {
-  const stage = await PolicyRouters.start(lab);
-  const { arrived, faults } = await searchWays(stage, { frames: SEARCHED_FRAMES, seed: 1 });
+// Run `npm run soak -- isolation --seed N` to try other frames.
+e2e('randomly generated frames cannot bypass a network policy', [], async (lab) => {
+  const cluster = await PolicyRouters.start(lab);
+  const { arrived, faults } = await searchWays(cluster, { frames: SEARCHED_FRAMES, seed: 1 });
   assert.deepEqual(faults, []);
   assert.ok(arrived > 0);
 });
 
-e2e('a pod is closed until its policies are known, whatever starts when', [], async (lab) => {
-  const stage = new PolicyRouters(lab, 1);
-  // As after a boot: pods come before the API server answers.
-  stage.setApi(false);
-  await stage.startRouter(0);
-  const mallory = await stage.addPod('mallory', 0);
-  const early = await stage.addPod('early', 0);
-  const reaches = async (from: StagePod, to: StagePod): Promise<boolean> => {
-    const [mark = 0, second = 0] = stage.marks(2);
-    await from.raw.frames([
-      datagram(from, to, mark),
-      WAYS[1]?.frame(from, to, second) as Uint8Array,
-    ]);
-    await holdFor(SETTLE_MS);
-    const seen = await to.raw.seen();
-    return seen.has(mark) || seen.has(second);
-  };
-  assert.equal(await reaches(mallory, early), false, 'before any rule');
-  stage.setApi(true);
-  await waitFor('open pods', LIMIT_MS, () => reaches(mallory, early));
+e2e(
+  'a new pod is isolated until its policies are known, regardless of startup order',
+  [],
+  async (lab) => {
+    const cluster = new PolicyRouters(lab, 1);
+    // Simulate a reboot, where pods start before the API server is reachable.
+    cluster.setApi(false);
+    await cluster.startRouter(0);
+    const mallory = await cluster.addPod('mallory', 0);
+    const early = await cluster.addPod('early', 0);
+    const reaches = async (from: StagePod, to: StagePod): Promise<boolean> => {
+      const [mark = 0, second = 0] = cluster.marks(2);
+      await from.raw.frames([
+        datagram(from, to, mark),
+        BYPASS_ATTEMPTS[1]?.frame(from, to, second) as Uint8Array,
+      ]);
+      await holdFor(SETTLE_MS);
+      const seen = await to.raw.seen();
+      return seen.has(mark) || seen.has(second);
+    };
+    assert.equal(await reaches(mallory, early), false, 'before any rule');
+    cluster.setApi(true);
+    await waitFor('open pods', LIMIT_MS, () => reaches(mallory, early));
 
-  // The API server has not told of the pod.
-  const unknown = await stage.attach('unknown', 0);
-  assert.equal(await reaches(mallory, unknown), false, 'not known yet');
-  assert.equal(await reaches(unknown, mallory), false, 'not known yet');
-  stage.put('pods', stage.podObject('unknown', 0, ''));
-  await waitFor('an open pod', LIMIT_MS, () => reaches(mallory, unknown));
+    // The API server has not reported this pod yet.
+    const unknown = await cluster.attach('unknown', 0);
+    assert.equal(await reaches(mallory, unknown), false, 'not known yet');
+    assert.equal(await reaches(unknown, mallory), false, 'not known yet');
+    cluster.put('pods', cluster.podObject('unknown', 0, ''));
+    await waitFor('an open pod', LIMIT_MS, () => reaches(mallory, unknown));
 
-  // What was closed stays closed while no router runs, and while the next one starts.
-  const later = await stage.attach('later', 0);
-  await stage.host(0).stopRouter('SIGKILL');
-  assert.equal(await reaches(mallory, later), false, 'without the router');
-  assert.equal(await reaches(mallory, early), true, 'older pods go on');
-  await stage.startRouter(0);
-  assert.equal(await reaches(mallory, later), false, 'with the next one');
-  assert.equal(await reaches(mallory, early), true, 'older pods go on');
-  stage.put('pods', stage.podObject('later', 0, ''));
-  await waitFor('an open pod', LIMIT_MS, () => reaches(mallory, later));
-});
+    // The pod stays isolated while the router is down and while it restarts.
+    const later = await cluster.attach('later', 0);
+    await cluster.host(0).stopRouter('SIGKILL');
+    assert.equal(await reaches(mallory, later), false, 'without the router');
+    assert.equal(await reaches(mallory, early), true, 'older pods go on');
+    await cluster.startRouter(0);
+    assert.equal(await reaches(mallory, later), false, 'with the next one');
+    assert.equal(await reaches(mallory, early), true, 'older pods go on');
+    cluster.put('pods', cluster.podObject('later', 0, ''));
+    await waitFor('an open pod', LIMIT_MS, () => reaches(mallory, later));
+  },
+);
 
-/** Milliseconds from the end of an ADD until the pod's port is open. */
-async function timeToOpen(stage: PolicyRouters, name: string): Promise<number> {
-  stage.put('pods', stage.podObject(name, 0, ''));
-  const { netns } = stage.host(0);
-  const pod = await stage.attachOnly(name, 0);
+/** Returns the time in milliseconds from the end of CNI ADD until the pod's port is unblocked. */
+async function timeToOpen(cluster: PolicyRouters, name: string): Promise<number> {
+  cluster.put('pods', cluster.podObject(name, 0, ''));
+  const { netns } = cluster.host(0);
+  const pod = await cluster.attachOnly(name, 0);
   const startedMs = performance.now();
   const argv = ['nft', 'list', 'set', 'bridge', 'weave-ports', 'closed'];
   await waitFor(
     'an open port',
     LIMIT_MS,
     async () => {
-      const { stdout } = await stage.lab.exec(netns, argv);
+      const { stdout } = await cluster.lab.exec(netns, argv);
       return !stdout.includes('elements');
     },
     FINE_INTERVAL_MS,
   );
   const tookMs = performance.now() - startedMs;
-  await stage.detachOnly(pod, 0);
+  await cluster.detachOnly(pod, 0);
   return tookMs;
 }
 
-e2e('what exceeds the limits of a port is counted', [], async (lab) => {
-  const stage = await PolicyRouters.start(lab, []);
-  const host = stage.host(0);
-  const friend = await stage.addPod('friend', 0);
+e2e("frames that exceed a port's rate limit are counted in the metrics", [], async (lab) => {
+  const cluster = await PolicyRouters.start(lab, []);
+  const host = cluster.host(0);
+  const friend = await cluster.addPod('friend', 0);
   const workload = await Workload.attach(host, 'free', '10.36.99.1/16');
   const free = new PodAgent(lab, workload.netns, { device: 'ethwe' });
   await free.ready;
-  // A frame from each of many addresses.
+  // Send one frame from each of 5000 source MAC addresses.
   const sources = Array.from({ length: 5000 }, (_, index) => {
     const fromMac = `02:00:00:00:${(index >> 8).toString(16)}:${(index & 255).toString(16)}`;
     const padded = fromMac.replace(/(?<=:)(.)(?=:|$)/g, '0$1');
@@ -295,8 +311,8 @@ e2e('what exceeds the limits of a port is counted', [], async (lab) => {
     const found = /^weave_port_frames_dropped_total\{.*rate-limit"\} (\d+)/m.exec(body);
     return Number(found?.[1]) > 1000;
   });
-  // Known addresses of the same port go on.
-  const [mark = 0] = stage.marks(1);
+  // Frames from already learned MAC addresses on that port are still forwarded.
+  const [mark = 0] = cluster.marks(1);
   const known = { from: '02:00:00:00:00:00', to: friend.mac };
   await waitFor('an ordinary frame', LIMIT_MS, async () => {
     await free.frames([ethernet(known, 0x88b5, marked(mark))]);
@@ -305,24 +321,24 @@ e2e('what exceeds the limits of a port is counted', [], async (lab) => {
 });
 
 e2eOnOneStage(
-  'two nodes of a cluster',
+  'network policies on a two-node cluster',
   async (lab) => {
     return await PolicyRouters.start(lab);
   },
   {
-    'a new pod waits only a moment for its policies': async (stage, _lab, t) => {
+    'a new pod is unblocked once its policies are applied': async (cluster, _lab, t) => {
       const times: number[] = [];
-      for (let index = 0; index < 7; index++) times.push(await timeToOpen(stage, `pod${index}`));
+      for (let index = 0; index < 7; index++) times.push(await timeToOpen(cluster, `pod${index}`));
       times.sort((a, b) => a - b);
       const shown = times.map((ms) => ms.toFixed(0)).join(' ');
       t.diagnostic(`open after ${shown} ms; median ${times[3]?.toFixed(0)} ms`);
     },
-    'no pod takes over the address or MAC of another': async (stage, lab) => {
-      const mallory = await stage.addPod('thief', 0);
+    'a pod cannot hijack the IP or MAC address of another pod': async (cluster, lab) => {
+      const mallory = await cluster.addPod('attacker', 0);
       const [near, far, away] = [
-        await stage.addPod('near', 0),
-        await stage.addPod('far', 1),
-        await stage.addPod('away', 1),
+        await cluster.addPod('near', 0),
+        await cluster.addPod('far', 1),
+        await cluster.addPod('away', 1),
       ];
       const answers = async (): Promise<number> => {
         const argv = ['ping', '-n', '-i', '0.05', '-c', '40', '-w', '5', far.ip];
@@ -338,7 +354,8 @@ e2eOnOneStage(
           claims.push(ethernet({ from: mallory.mac, to: BROADCAST }, EtherType.arp, packet));
           claims.push(ethernet({ from: mallory.mac, to: near.mac }, EtherType.arp, packet));
         }
-        // The bridge and the routers learn where a MAC is by any frame.
+        // The bridge and routers learn a MAC address's location from any frame, so spoof other
+        // types too.
         const stolen = { from: victim.mac, to: BROADCAST };
         claims.push(ethernet(stolen, 0x88b5, marked(0)));
         claims.push(datagram(mallory, near, 0, { fromMac: victim.mac }));
@@ -362,9 +379,9 @@ e2eOnOneStage(
       const { stdout } = await lab.exec(near.pod.netns, ['ip', 'neigh', 'show', far.ip]);
       assert.match(stdout, new RegExp(far.mac));
     },
-    'workloads and containers of Docker can not talk to the router': async (stage, lab) => {
-      const pod = await stage.addPod('guest', 0);
-      const [own, other] = [stage.host(0), stage.host(1)];
+    'pods and Docker containers cannot connect to the mesh port': async (cluster, lab) => {
+      const pod = await cluster.addPod('guest', 0);
+      const [own, other] = [cluster.host(0), cluster.host(1)];
       const docker = lab.addNetns('container');
       lab.ip(own.netns, ['link add docker0 type bridge', 'addr add 172.17.0.1/16 dev docker0']);
       lab.cable({ netns: own.netns, device: 'vdocker' }, { netns: docker, device: 'eth0' }, 1500);
@@ -378,9 +395,10 @@ e2eOnOneStage(
       const gateway = (await lab.exec(pod.pod.netns, ['ip', 'route', 'show', 'default'])).stdout;
       const bridge = /via (\S+)/.exec(gateway)?.[1] ?? '';
       lab.ip(other.netns, [`route add 172.17.0.0/16 via ${own.address}`]);
-      // The ways are there: another port of the same addresses answers.
+      // Check that the hosts are reachable on another port, so that the failures below are
+      // meaningful.
       const server = "require('net').createServer((s)=>s.end()).listen(7777)";
-      for (const { netns } of stage.hosts) {
+      for (const { netns } of cluster.hosts) {
         lab.start(netns, [process.execPath, '-e', server], { label: 'listener' });
       }
       await waitFor('an answer', LIMIT_MS, () => connects(pod.pod.netns, bridge, 7777));
@@ -395,40 +413,41 @@ e2eOnOneStage(
       }
       await waitFor('another host', LIMIT_MS, () => connects(other.netns, own.address, 6783));
     },
-    'what others switch off is repaired, and told until it is': async (stage, lab, t) => {
-      stage.isolate('victim0');
-      const mallory = await stage.addPod('mallory', 0);
-      const victim = await stage.addPod('victim0', 0);
-      await stage.settled(0);
-      const host = stage.host(0);
-      const [first = 0, second = 0] = stage.marks(2);
-      // The sysctl alone opens nothing, not even for a moment.
-      lab.sysctl(host.netns, 'net/bridge/bridge-nf-call-iptables', '0');
-      await mallory.raw.frames([datagram(mallory, victim, first)]);
-      lab.ip(host.netns, ['link set weave type bridge nf_call_iptables 0']);
-      await waitFor('the option of the bridge', LIMIT_MS, async () => {
-        const argv = ['cat', '/sys/class/net/weave/bridge/nf_call_iptables'];
-        return (await lab.exec(host.netns, argv)).stdout.trim() === '1';
-      });
-      await mallory.raw.frames([datagram(mallory, victim, second)]);
-      for (const flushed of ['flush ruleset', 'delete table bridge weave-ports']) {
-        lab.nft(host.netns, flushed);
-        const flushedMs = performance.now();
-        await waitFor(`repair after ${flushed}`, LIMIT_MS, async () => {
-          const { stdout } = await lab.exec(host.netns, ['nft', 'list', 'tables']);
-          return ['inet weave-npc', 'bridge weave-npc', 'bridge weave-ports'].every((table) =>
-            stdout.includes(`table ${table}\n`),
-          );
+    'policy enforcement is restored after bridge netfilter is disabled or rules are flushed':
+      async (cluster, lab, t) => {
+        cluster.isolate('victim0');
+        const mallory = await cluster.addPod('mallory', 0);
+        const victim = await cluster.addPod('victim0', 0);
+        await cluster.settled(0);
+        const host = cluster.host(0);
+        const [first = 0, second = 0] = cluster.marks(2);
+        // Clearing the sysctl has no effect, because the per-bridge option is also set.
+        lab.sysctl(host.netns, 'net/bridge/bridge-nf-call-iptables', '0');
+        await mallory.raw.frames([datagram(mallory, victim, first)]);
+        lab.ip(host.netns, ['link set weave type bridge nf_call_iptables 0']);
+        await waitFor('the option of the bridge', LIMIT_MS, async () => {
+          const argv = ['cat', '/sys/class/net/weave/bridge/nf_call_iptables'];
+          return (await lab.exec(host.netns, argv)).stdout.trim() === '1';
         });
-        t.diagnostic(`${flushed}: repaired in ${(performance.now() - flushedMs).toFixed(0)} ms`);
-      }
-      await stage.settled(0);
-      await waitFor('closed ways', LIMIT_MS, async () => {
-        const all = [{ to: victim, isIsolated: true }];
-        return (await tryWays(stage, mallory, all, { from: mallory, to: [] })).length === 0;
-      });
-      const seen = await victim.raw.seen();
-      assert.deepEqual([seen.has(first), seen.has(second)], [false, false]);
-    },
+        await mallory.raw.frames([datagram(mallory, victim, second)]);
+        for (const flushed of ['flush ruleset', 'delete table bridge weave-ports']) {
+          lab.nft(host.netns, flushed);
+          const flushedMs = performance.now();
+          await waitFor(`repair after ${flushed}`, LIMIT_MS, async () => {
+            const { stdout } = await lab.exec(host.netns, ['nft', 'list', 'tables']);
+            return ['inet weave-npc', 'bridge weave-npc', 'bridge weave-ports'].every((table) =>
+              stdout.includes(`table ${table}\n`),
+            );
+          });
+          t.diagnostic(`${flushed}: repaired in ${(performance.now() - flushedMs).toFixed(0)} ms`);
+        }
+        await cluster.settled(0);
+        await waitFor('closed ways', LIMIT_MS, async () => {
+          const all = [{ to: victim, isIsolated: true }];
+          return (await tryBypasses(cluster, mallory, all, { from: mallory, to: [] })).length === 0;
+        });
+        const seen = await victim.raw.seen();
+        assert.deepEqual([seen.has(first), seen.has(second)], [false, false]);
+      },
   },
 );

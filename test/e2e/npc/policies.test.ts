@@ -1,6 +1,6 @@
 /**
- * The vector cases by real connections between pods on a real bridge, with the rules in the
- * kernel. After many changes the kernel has the same rules as if the last had been laid at once.
+ * Runs the policy test vectors with real connections between pods on a bridge. Also checks that
+ * incremental updates produce the same kernel rules as applying the final ruleset from scratch.
  *
  * @suite short
  */
@@ -19,7 +19,7 @@ import {
 import { requireNetns, requireTool } from '../../support/requirements.js';
 
 const NODES = ['n1', 'n2'];
-/** After so many changes the kernel's rules are compared with those of the last ruleset. */
+/** Number of updates between comparisons of the kernel's rules with the compiled ruleset. */
 const COMPARED_STEPS = 8;
 const POD_IPS = [
   ...[1, 2, 3, 4, 7].map((n) => `10.32.1.${n}`),
@@ -43,9 +43,9 @@ async function runCases(
       compilers ??= nodes.map((node) => new Compiler(cluster, node, { allowMulticast: true }));
       for (const [index, compiler] of compilers.entries()) {
         const ruleset = compiler.compile();
-        // From case to case, too: that is a large change.
+        // Updates are also incremental between cases, which exercises large changes.
         bridges.lay(index, ruleset);
-        // What a change leaves behind stays.
+        // Occasional comparisons are enough, because stale rules would persist.
         if (steps % COMPARED_STEPS > 0) continue;
         assert.deepEqual(bridges.differences(index, ruleset), [], title);
       }
@@ -59,7 +59,7 @@ async function runCases(
 }
 
 for (const [index, [placement, nodeOf]] of placements.entries()) {
-  test(`network policies by real connections, ${placement}`, async (t) => {
+  test(`connections are allowed or denied as the network policy test vectors specify (${placement})`, async (t) => {
     if (!requireNetns(t) || !requireTool(t, 'nft')) return;
     const lab = Lab.forTest(t);
     await lab.explain(t, async () => {
@@ -71,7 +71,8 @@ for (const [index, [placement, nodeOf]] of placements.entries()) {
       }
       for (const ip of OUTSIDE_IPS) bridges.addOutside(ip);
       await bridges.ready();
-      // The host that the pods of those cases are on is the first.
+      // The host cases assume that all pods are on the first node, so run them only in that
+      // placement.
       const cases = policyCases.filter(({ group }) => index === 0 || group !== 'host');
       const connections = await runCases(t, bridges, nodes, nodeOf, cases);
       assert.ok(connections > 5000, `${connections} connections`);

@@ -1,9 +1,9 @@
 /**
- * The rules for the ports of pods, judged by the kernel alone: no router runs.
+ * Tests the port security rules in the kernel, without a router.
  *
  *   near, mallory, victim ── bridge weave, with the tables of the router and of weave-npc
  *
- * A policy isolates `victim` for ingress; it may send to everybody.
+ * A policy isolates `victim` for ingress. Its egress is unrestricted.
  */
 import assert from 'node:assert/strict';
 import { parseIp } from '../../../core/ip.js';
@@ -61,7 +61,7 @@ interface Pod {
   readonly agent: PodAgent;
 }
 
-class PortStage {
+class PortFixture {
   readonly #lab: Lab;
   readonly host: string;
   readonly pods: readonly [Pod, Pod, Pod];
@@ -78,16 +78,19 @@ class PortStage {
     this.pods = [near, mallory, victim] as [Pod, Pod, Pod];
   }
 
-  /** @param isForPods the order of the rules, which changes nothing but their speed. */
+  /**
+   * Creates the bridge and pods, and applies the rules. `isForPods` selects the rule order, which
+   * affects only performance.
+   */
   static async start(
     lab: Lab,
     isForPods: boolean,
     limits?: PortLimits,
     policy: object = {},
-  ): Promise<PortStage> {
-    const stage = new PortStage(lab);
-    await Promise.all(stage.pods.map(({ agent }) => agent.ready));
-    const ports = stage.pods.map((pod) => ({ ...pod, name: portOf(pod.name), pod: pod.name }));
+  ): Promise<PortFixture> {
+    const fixture = new PortFixture(lab);
+    await Promise.all(fixture.pods.map(({ agent }) => agent.ready));
+    const ports = fixture.pods.map((pod) => ({ ...pod, name: portOf(pod.name), pod: pod.name }));
     const filed = ports.map(({ name, mac, ip, pod }) => ({
       name,
       pod,
@@ -95,8 +98,8 @@ class PortStage {
       mac: parseMac(mac),
       addresses: [parseIp(ip)],
     }));
-    lab.nft(stage.host, portRuleset({ ...NO_PORTS, ports: filed, isForPods }, limits));
-    const cluster = clusterOf(stage.pods, policy);
+    lab.nft(fixture.host, portRuleset({ ...NO_PORTS, ports: filed, isForPods }, limits));
+    const cluster = clusterOf(fixture.pods, policy);
     cluster.setPorts(
       ports.map((port) => ({
         name: port.name,
@@ -106,11 +109,11 @@ class PortStage {
         linkLocal: parseIp(port.ipv6),
       })),
     );
-    lab.nft(stage.host, renderAll(compile(cluster, NODE, { allowMulticast: false })));
-    return stage;
+    lab.nft(fixture.host, renderAll(compile(cluster, NODE, { allowMulticast: false })));
+    return fixture;
   }
 
-  /** Behind another port: by default where the router captures frames. */
+  /** Adds a sender on a non-pod port, by default the one that carries overlay traffic. */
   async addOverlay(port = 'vethwe-tap'): Promise<Pod> {
     const overlay = this.#addPod('overlay', 9, port);
     await overlay.agent.ready;
@@ -136,14 +139,15 @@ class PortStage {
     return this.#lastMark;
   }
 
-  /** @returns which of the packets reached a pod; an ordinary one is sent after them. */
+  /** Sends the packets followed by an allowed sentinel, and returns whether each packet arrived. */
   async arrivals(
     from: Pod,
     to: Pod,
     packets: readonly { readonly mark: number; readonly frames: readonly Uint8Array[] }[],
   ): Promise<boolean[]> {
     const last = this.mark();
-    // Neighbour discovery passes everywhere, and frames keep their order.
+    // The sentinel is a neighbour advertisement, which is always allowed. Frames are delivered in
+    // order.
     const ips = { from: from.ipv6, to: to.ipv6 };
     const claim = Buffer.concat([advertisement(ips, from.ipv6, from.mac), marked(last)]);
     await from.agent.frames(packets.flatMap(({ frames }) => frames));
@@ -156,7 +160,10 @@ class PortStage {
   }
 }
 
-/** @param spec of a policy that isolates `victim` for ingress. */
+/**
+ * Builds a cluster with these pods and a policy that selects `victim`. `spec` overrides fields of
+ * the policy.
+ */
 function clusterOf(pods: readonly Pick<Pod, 'name' | 'ip'>[], spec: object): Cluster {
   const cluster = new Cluster();
   for (const { name, ip } of pods) {
@@ -185,261 +192,291 @@ function frameOf(from: Pod, to: Pod, packet: Uint8Array): Buffer {
   return ethernet({ from: from.mac, to: to.mac }, type, packet);
 }
 
-e2e('no neighbour discovery for others, however it is cut or wrapped', [], async (lab) => {
-  const stage = await PortStage.start(lab, false);
-  const [near, mallory, victim] = stage.pods;
-  const ips = { from: mallory.ipv6, to: near.ipv6 };
-  const claim = advertisement(ips, victim.ipv6, mallory.mac);
-  const { icmpv6 } = Protocol;
-  const options = (next: number): Buffer => Buffer.from([next, 0, 1, 4, 0, 0, 0, 0]);
-  const ways: Readonly<Record<string, readonly Buffer[]>> = {
-    whole: [ipv6(ips, icmpv6, claim, 255)],
-    'cut before the address it claims': ipv6Fragments(ips, icmpv6, claim, 8),
-    'behind another header': [
-      ipv6(ips, DESTINATION_OPTIONS, Buffer.concat([options(icmpv6), claim]), 255),
-    ],
-    'in the second fragment': ipv6Fragments(
-      ...([ips, DESTINATION_OPTIONS, Buffer.concat([options(icmpv6), claim]), 8] as const),
-    ),
-  };
-  const neighbour = async (): Promise<string> =>
-    (await lab.exec(near.netns, ['ip', '-6', 'neigh', 'show', victim.ipv6])).stdout;
-  for (const [way, packets] of Object.entries(ways)) {
-    lab.ip(near.netns, ['neigh flush dev eth0']);
-    await near.agent.datagrams(`${victim.ipv6}%eth0`, 9, [stage.mark()]);
-    await waitFor('the neighbour', LIMIT_MS, async () => (await neighbour()).includes(victim.mac));
-    const frames = packets.map((packet) => frameOf(mallory, near, packet));
-    await stage.arrivals(mallory, near, [{ mark: 0, frames }]);
-    assert.match(await neighbour(), new RegExp(victim.mac), way);
-  }
-});
+e2e(
+  'a pod cannot spoof neighbour advertisements, even with fragments or extension headers',
+  [],
+  async (lab) => {
+    const fixture = await PortFixture.start(lab, false);
+    const [near, mallory, victim] = fixture.pods;
+    const ips = { from: mallory.ipv6, to: near.ipv6 };
+    const claim = advertisement(ips, victim.ipv6, mallory.mac);
+    const { icmpv6 } = Protocol;
+    const options = (next: number): Buffer => Buffer.from([next, 0, 1, 4, 0, 0, 0, 0]);
+    const ways: Readonly<Record<string, readonly Buffer[]>> = {
+      whole: [ipv6(ips, icmpv6, claim, 255)],
+      'cut before the address it claims': ipv6Fragments(ips, icmpv6, claim, 8),
+      'behind another header': [
+        ipv6(ips, DESTINATION_OPTIONS, Buffer.concat([options(icmpv6), claim]), 255),
+      ],
+      'in the second fragment': ipv6Fragments(
+        ...([ips, DESTINATION_OPTIONS, Buffer.concat([options(icmpv6), claim]), 8] as const),
+      ),
+    };
+    const neighbour = async (): Promise<string> =>
+      (await lab.exec(near.netns, ['ip', '-6', 'neigh', 'show', victim.ipv6])).stdout;
+    for (const [way, packets] of Object.entries(ways)) {
+      lab.ip(near.netns, ['neigh flush dev eth0']);
+      await near.agent.datagrams(`${victim.ipv6}%eth0`, 9, [fixture.mark()]);
+      await waitFor('the neighbour', LIMIT_MS, async () =>
+        (await neighbour()).includes(victim.mac),
+      );
+      const frames = packets.map((packet) => frameOf(mallory, near, packet));
+      await fixture.arrivals(mallory, near, [{ mark: 0, frames }]);
+      assert.match(await neighbour(), new RegExp(victim.mac), way);
+    }
+  },
+);
 
-e2e('ICMP errors come from the receiver of the packet only', [], async (lab) => {
-  const stage = await PortStage.start(lab, true);
-  const [near, mallory, victim] = stage.pods;
-  const ports = [4444, 5555] as const;
-  // The victim has asked `near` something, so that errors about it are "related" to a connection.
-  const asked = (family: 'ip' | 'ipv6', mark: number): Buffer => {
-    const ips = { from: victim[family], to: near[family] };
-    const datagram = udp(ips, ports, marked(mark));
-    return family === 'ip' ? ipv4(ips, Protocol.udp, datagram) : ipv6(ips, Protocol.udp, datagram);
-  };
-  const questions = (['ip', 'ipv6'] as const).map((family) => {
-    const mark = stage.mark();
-    return { mark, frames: [frameOf(victim, near, asked(family, mark))] };
-  });
-  assert.deepEqual(await stage.arrivals(victim, near, questions), [true, true]);
-
-  const errorsOf = (from: Pod) => {
-    const ips = { from: from.ip, to: victim.ip };
-    const ips6 = { from: from.ipv6, to: victim.ipv6 };
-    const packets: ((mark: number) => Uint8Array[])[] = [
-      // Port unreachable; fragmentation needed, which would make the path MTU small.
-      (mark) => [ipv4(ips, Protocol.icmp, icmpError(ips, [3, 3], asked('ip', mark)))],
-      (mark) => [ipv4(ips, Protocol.icmp, icmpError(ips, [3, 4], asked('ip', mark)))],
-      (mark) => {
-        const error = icmpError(ips, [3, 4], asked('ip', mark));
-        return [
-          ipv4(ips, Protocol.icmp, error.subarray(0, 8), { id: mark, moreFragments: true }),
-          ipv4(ips, Protocol.icmp, error.subarray(8), { id: mark, fragmentOffset: 8 }),
-        ];
-      },
-      (mark) => [ipv6(ips6, Protocol.icmpv6, icmpError(ips6, [1, 4], asked('ipv6', mark)))],
-      (mark) => [ipv6(ips6, Protocol.icmpv6, icmpError(ips6, [2, 0], asked('ipv6', mark)))],
-    ];
-    return packets.map((packetsOf) => {
-      const mark = stage.mark();
-      return { mark, frames: packetsOf(mark).map((packet) => frameOf(from, victim, packet)) };
+e2e(
+  "an isolated pod accepts ICMP errors only from the original packet's destination",
+  [],
+  async (lab) => {
+    const fixture = await PortFixture.start(lab, true);
+    const [near, mallory, victim] = fixture.pods;
+    const ports = [4444, 5555] as const;
+    // The victim first sends to `near`, so that conntrack classifies errors about that packet as
+    // related.
+    const asked = (family: 'ip' | 'ipv6', mark: number): Buffer => {
+      const ips = { from: victim[family], to: near[family] };
+      const datagram = udp(ips, ports, marked(mark));
+      return family === 'ip'
+        ? ipv4(ips, Protocol.udp, datagram)
+        : ipv6(ips, Protocol.udp, datagram);
+    };
+    const requests = (['ip', 'ipv6'] as const).map((family) => {
+      const mark = fixture.mark();
+      return { mark, frames: [frameOf(victim, near, asked(family, mark))] };
     });
-  };
-  const none = [false, false, false, false, false];
-  assert.deepEqual(await stage.arrivals(mallory, victim, errorsOf(mallory)), none);
-  const { stdout } = await lab.exec(victim.netns, ['ip', 'route', 'get', near.ip]);
-  assert.doesNotMatch(stdout, /mtu/);
-  // Whoever was asked may say so; errors that are cut in pieces are lost.
-  const own = [true, true, false, true, true];
-  assert.deepEqual(await stage.arrivals(near, victim, errorsOf(near)), own);
-});
+    assert.deepEqual(await fixture.arrivals(victim, near, requests), [true, true]);
 
-e2e('what is large passes in fragments', [], async (lab) => {
-  const stage = await PortStage.start(lab, true);
-  const [near, mallory] = stage.pods;
+    const errorsOf = (from: Pod) => {
+      const ips = { from: from.ip, to: victim.ip };
+      const ips6 = { from: from.ipv6, to: victim.ipv6 };
+      const packets: ((mark: number) => Uint8Array[])[] = [
+        // Port unreachable and fragmentation needed errors. The latter would lower the path MTU.
+        (mark) => [ipv4(ips, Protocol.icmp, icmpError(ips, [3, 3], asked('ip', mark)))],
+        (mark) => [ipv4(ips, Protocol.icmp, icmpError(ips, [3, 4], asked('ip', mark)))],
+        (mark) => {
+          const error = icmpError(ips, [3, 4], asked('ip', mark));
+          return [
+            ipv4(ips, Protocol.icmp, error.subarray(0, 8), { id: mark, moreFragments: true }),
+            ipv4(ips, Protocol.icmp, error.subarray(8), { id: mark, fragmentOffset: 8 }),
+          ];
+        },
+        (mark) => [ipv6(ips6, Protocol.icmpv6, icmpError(ips6, [1, 4], asked('ipv6', mark)))],
+        (mark) => [ipv6(ips6, Protocol.icmpv6, icmpError(ips6, [2, 0], asked('ipv6', mark)))],
+      ];
+      return packets.map((packetsOf) => {
+        const mark = fixture.mark();
+        return { mark, frames: packetsOf(mark).map((packet) => frameOf(from, victim, packet)) };
+      });
+    };
+    const none = [false, false, false, false, false];
+    assert.deepEqual(await fixture.arrivals(mallory, victim, errorsOf(mallory)), none);
+    const { stdout } = await lab.exec(victim.netns, ['ip', 'route', 'get', near.ip]);
+    assert.doesNotMatch(stdout, /mtu/);
+    // Errors from the real destination are accepted, unless they are fragmented.
+    const own = [true, true, false, true, true];
+    assert.deepEqual(await fixture.arrivals(near, victim, errorsOf(near)), own);
+  },
+);
+
+e2e('fragmented IPv4 and IPv6 packets are delivered between pods', [], async (lab) => {
+  const fixture = await PortFixture.start(lab, true);
+  const [near, mallory] = fixture.pods;
   for (const address of [near.ip, `${near.ipv6}%eth0`]) {
     const { stdout } = await lab.exec(mallory.netns, ['ping', '-c1', '-W9', '-s3000', address]);
     assert.match(stdout, / 1 received/, address);
   }
 });
 
-e2e('what a port may send in a second has limits', [], async (lab) => {
-  const limits = { broadcasts: 100, multicasts: 1000, newSources: 1 };
-  const stage = await PortStage.start(lab, false, limits);
-  const [near, mallory] = stage.pods;
-  const sendTo = async (to: string, count: number): Promise<number> => {
-    const marks = Array.from({ length: count }, () => stage.mark());
-    const frames = marks.map((mark) => ethernet({ from: mallory.mac, to }, 0x88b5, marked(mark)));
-    await stage.arrivals(mallory, near, [{ mark: 0, frames }]);
-    const seen = await near.agent.seen();
-    return marks.filter((mark) => seen.has(mark)).length;
-  };
-  const broadcasts = await sendTo(BROADCAST, 1000);
-  assert.ok(broadcasts >= 50 && broadcasts < 900, `${broadcasts} broadcasts`);
-  const argv = ['nft', 'list', 'set', 'bridge', 'weave-ports', 'flood'];
-  const { stdout } = await lab.exec(stage.host, argv);
-  const dropped = Number(/"vethweplmallory" counter packets (\d+)/.exec(stdout)?.[1]);
-  // The kernel there sends some by itself, for IPv6.
-  const others = dropped - (1000 - broadcasts);
-  assert.ok(others >= 0 && others < 10, `${dropped} dropped, ${broadcasts} arrived`);
-  // Others pass.
-  assert.equal(await sendTo(near.mac, 1000), 1000);
-});
+e2e(
+  "broadcasts from a pod's port are rate-limited, and unicast frames are not",
+  [],
+  async (lab) => {
+    const limits = { broadcasts: 100, multicasts: 1000, newSources: 1 };
+    const fixture = await PortFixture.start(lab, false, limits);
+    const [near, mallory] = fixture.pods;
+    const sendTo = async (to: string, count: number): Promise<number> => {
+      const marks = Array.from({ length: count }, () => fixture.mark());
+      const frames = marks.map((mark) => ethernet({ from: mallory.mac, to }, 0x88b5, marked(mark)));
+      await fixture.arrivals(mallory, near, [{ mark: 0, frames }]);
+      const seen = await near.agent.seen();
+      return marks.filter((mark) => seen.has(mark)).length;
+    };
+    const broadcasts = await sendTo(BROADCAST, 1000);
+    assert.ok(broadcasts >= 50 && broadcasts < 900, `${broadcasts} broadcasts`);
+    const argv = ['nft', 'list', 'set', 'bridge', 'weave-ports', 'flood'];
+    const { stdout } = await lab.exec(fixture.host, argv);
+    const dropped = Number(/"vethweplmallory" counter packets (\d+)/.exec(stdout)?.[1]);
+    // The pod's kernel sends a few IPv6 frames of its own.
+    const others = dropped - (1000 - broadcasts);
+    assert.ok(others >= 0 && others < 10, `${dropped} dropped, ${broadcasts} arrived`);
+    // Unicast frames are not limited.
+    assert.equal(await sendTo(near.mac, 1000), 1000);
+  },
+);
 
-e2e('so has what a virtual machine or a network card sends to all', [], async (lab) => {
+e2e('broadcasts from a VM or NIC port are rate-limited', [], async (lab) => {
   const limits = { broadcasts: 100, multicasts: 1000, newSources: 1 };
-  const stage = await PortStage.start(lab, false, limits);
-  const [near] = stage.pods;
-  const machine = await stage.addOverlay('tap9');
+  const fixture = await PortFixture.start(lab, false, limits);
+  const [near] = fixture.pods;
+  const machine = await fixture.addOverlay('tap9');
   const bridge = { ...EMPTY_BRIDGE, otherPorts: ['tap9'] };
-  lab.nft(stage.host, portRuleset({ ...NO_PORTS, bridge }, limits));
-  const marks = Array.from({ length: 1000 }, () => stage.mark());
+  lab.nft(fixture.host, portRuleset({ ...NO_PORTS, bridge }, limits));
+  const marks = Array.from({ length: 1000 }, () => fixture.mark());
   const macs = { from: machine.mac, to: BROADCAST };
   const frames = marks.map((mark) => ethernet(macs, 0x88b5, marked(mark)));
-  await stage.arrivals(machine, near, [{ mark: 0, frames }]);
+  await fixture.arrivals(machine, near, [{ mark: 0, frames }]);
   const seen = await near.agent.seen();
   const arrived = marks.filter((mark) => seen.has(mark)).length;
   assert.ok(arrived >= 50 && arrived < 900, `${arrived} broadcasts`);
 });
 
-e2e('no pod answers DHCP, which would choose the gateway of others', [], async (lab) => {
+e2e('DHCP server replies from a pod are dropped', [], async (lab) => {
   for (const isForPods of [true, false]) {
-    const stage = await PortStage.start(lab, isForPods);
-    const [near, mallory] = stage.pods;
+    const fixture = await PortFixture.start(lab, isForPods);
+    const [near, mallory] = fixture.pods;
     const ips = { from: mallory.ip, to: near.ip };
     const sent = [near.mac, BROADCAST].flatMap((to) =>
       [68, 69].map((port) => {
-        const mark = stage.mark();
+        const mark = fixture.mark();
         const packet = ipv4(ips, Protocol.udp, udp(ips, [67, port], marked(mark)));
         const frame = ethernet({ from: mallory.mac, to }, EtherType.ipv4, packet);
         return { mark, frames: [frame] };
       }),
     );
-    assert.deepEqual(await stage.arrivals(mallory, near, sent), [false, true, false, true]);
-    for (const { netns } of stage.pods) lab.removeNetns(netns);
-    lab.removeNetns(stage.host);
+    assert.deepEqual(await fixture.arrivals(mallory, near, sent), [false, true, false, true]);
+    for (const { netns } of fixture.pods) lab.removeNetns(netns);
+    lab.removeNetns(fixture.host);
   }
 });
 
-e2e('an isolated pod tells its groups to the router only', [], async (lab) => {
-  const policy = { policyTypes: ['Ingress', 'Egress'] };
-  const stage = await PortStage.start(lab, true, undefined, policy);
-  const [near, , victim] = stage.pods;
-  const overlay = await stage.addOverlay();
-  const arrivals = async (to: Pod): Promise<boolean[]> => {
-    const [ips, ips6] = [
-      { from: victim.ip, to: '239.1.2.3' },
-      { from: victim.ipv6, to: 'ff02::16' },
-    ];
-    const { igmp, hopByHop } = Protocol;
-    const mld = (mark: number): Buffer =>
-      Buffer.concat([ROUTER_ALERT, mldReport(ips6, 'ff05::1', marked(mark))]);
-    const packets: ((mark: number) => Buffer)[] = [
-      (mark) => ipv4(ips, igmp, Buffer.concat([igmpQuery('239.1.2.3'), marked(mark)]), { ttl: 1 }),
-      (mark) => ipv6(ips6, hopByHop, mld(mark), 1),
-      (mark) => ipv4(ips, Protocol.udp, udp(ips, [4444, 5555], marked(mark))),
-    ];
-    const sent = packets.map((packetOf) => {
-      const mark = stage.mark();
-      const packet = packetOf(mark);
-      const group = packet[0] === 0x60 ? '33:33:00:00:00:16' : '01:00:5e:01:02:03';
-      return { mark, frames: [frameOf(victim, { ...to, mac: group }, packet)] };
-    });
-    return stage.arrivals(victim, to, sent);
-  };
-  assert.deepEqual(await arrivals(overlay), [true, true, false]);
-  assert.deepEqual(await arrivals(near), [false, false, false]);
-});
+e2e(
+  "an isolated pod's IGMP and MLD messages reach the router but not other pods",
+  [],
+  async (lab) => {
+    const policy = { policyTypes: ['Ingress', 'Egress'] };
+    const fixture = await PortFixture.start(lab, true, undefined, policy);
+    const [near, , victim] = fixture.pods;
+    const overlay = await fixture.addOverlay();
+    const arrivals = async (to: Pod): Promise<boolean[]> => {
+      const [ips, ips6] = [
+        { from: victim.ip, to: '239.1.2.3' },
+        { from: victim.ipv6, to: 'ff02::16' },
+      ];
+      const { igmp, hopByHop } = Protocol;
+      const mld = (mark: number): Buffer =>
+        Buffer.concat([ROUTER_ALERT, mldReport(ips6, 'ff05::1', marked(mark))]);
+      const packets: ((mark: number) => Buffer)[] = [
+        (mark) =>
+          ipv4(ips, igmp, Buffer.concat([igmpQuery('239.1.2.3'), marked(mark)]), { ttl: 1 }),
+        (mark) => ipv6(ips6, hopByHop, mld(mark), 1),
+        (mark) => ipv4(ips, Protocol.udp, udp(ips, [4444, 5555], marked(mark))),
+      ];
+      const sent = packets.map((packetOf) => {
+        const mark = fixture.mark();
+        const packet = packetOf(mark);
+        const group = packet[0] === 0x60 ? '33:33:00:00:00:16' : '01:00:5e:01:02:03';
+        return { mark, frames: [frameOf(victim, { ...to, mac: group }, packet)] };
+      });
+      return fixture.arrivals(victim, to, sent);
+    };
+    assert.deepEqual(await arrivals(overlay), [true, true, false]);
+    assert.deepEqual(await arrivals(near), [false, false, false]);
+  },
+);
 
-e2e('nobody sets up the IPv6 of others, unless that is allowed', [], async (lab) => {
-  const stage = await PortStage.start(lab, true);
-  const [near, mallory] = stage.pods;
-  const overlay = await stage.addOverlay();
-  const arrivals = (from: Pod): Promise<boolean[]> => {
-    const ips = { from: from.ipv6, to: near.ipv6 };
-    const { icmpv6, udp: datagram } = Protocol;
-    const packets: ((mark: number) => Buffer)[] = [
-      // Router advertisement, redirect, answer of a DHCPv6 server, and another datagram.
-      (mark) => ipv6(ips, icmpv6, icmpError(ips, [134, 0], marked(mark)), 255),
-      (mark) => ipv6(ips, icmpv6, icmpError(ips, [137, 0], marked(mark)), 255),
-      (mark) => ipv6(ips, datagram, udp(ips, [547, 546], marked(mark))),
-      (mark) => ipv6(ips, datagram, udp(ips, [547, 547], marked(mark))),
-    ];
-    const sent = packets.map((packetOf) => {
-      const mark = stage.mark();
-      return { mark, frames: [frameOf(from, near, packetOf(mark))] };
-    });
-    return stage.arrivals(from, near, sent);
-  };
-  assert.deepEqual(await arrivals(overlay), [false, false, false, true], 'of another host');
-  assert.deepEqual(await arrivals(mallory), [false, false, false, true]);
-  lab.nft(stage.host, portRuleset({ ...NO_PORTS, allowsRouters: true }));
-  assert.deepEqual(await arrivals(mallory), [true, true, true, true]);
-});
+e2e(
+  'router advertisements, redirects and DHCPv6 replies are dropped unless explicitly allowed',
+  [],
+  async (lab) => {
+    const fixture = await PortFixture.start(lab, true);
+    const [near, mallory] = fixture.pods;
+    const overlay = await fixture.addOverlay();
+    const arrivals = (from: Pod): Promise<boolean[]> => {
+      const ips = { from: from.ipv6, to: near.ipv6 };
+      const { icmpv6, udp: datagram } = Protocol;
+      const packets: ((mark: number) => Buffer)[] = [
+        // A router advertisement, a redirect, a DHCPv6 reply, and an unrelated datagram as a control.
+        (mark) => ipv6(ips, icmpv6, icmpError(ips, [134, 0], marked(mark)), 255),
+        (mark) => ipv6(ips, icmpv6, icmpError(ips, [137, 0], marked(mark)), 255),
+        (mark) => ipv6(ips, datagram, udp(ips, [547, 546], marked(mark))),
+        (mark) => ipv6(ips, datagram, udp(ips, [547, 547], marked(mark))),
+      ];
+      const sent = packets.map((packetOf) => {
+        const mark = fixture.mark();
+        return { mark, frames: [frameOf(from, near, packetOf(mark))] };
+      });
+      return fixture.arrivals(from, near, sent);
+    };
+    assert.deepEqual(await arrivals(overlay), [false, false, false, true], 'of another host');
+    assert.deepEqual(await arrivals(mallory), [false, false, false, true]);
+    lab.nft(fixture.host, portRuleset({ ...NO_PORTS, allowsRouters: true }));
+    assert.deepEqual(await arrivals(mallory), [true, true, true, true]);
+  },
+);
 
-e2e('an empty VLAN tag hides no router advertisement', [], async (lab) => {
-  const stage = await PortStage.start(lab, true);
-  const [near] = stage.pods;
-  const overlay = await stage.addOverlay();
+e2e('a router advertisement with a VLAN 0 tag is dropped', [], async (lab) => {
+  const fixture = await PortFixture.start(lab, true);
+  const [near] = fixture.pods;
+  const overlay = await fixture.addOverlay();
   const ips = { from: overlay.ipv6, to: near.ipv6 };
   const arrivals = (to: string, type: number): Promise<boolean[]> => {
     const sent = [[], [0], [0, 0], [5], [5, 6]].map((tags) => {
-      const mark = stage.mark();
+      const mark = fixture.mark();
       const packet = ipv6(ips, Protocol.icmpv6, icmpError(ips, [type, 0], marked(mark)), 255);
       return { mark, frames: [ethernet({ from: overlay.mac, to }, EtherType.ipv6, packet, tags)] };
     });
-    return stage.arrivals(overlay, near, sent);
+    return fixture.arrivals(overlay, near, sent);
   };
-  // VLAN 5 is another network.
+  // VLAN 5 is a separate network, so its frames are not filtered.
   assert.deepEqual(await arrivals(near.mac, 134), [false, false, false, true, true]);
   const { stdout } = await lab.exec(near.netns, ['ip', '-6', 'route', 'show', 'default']);
   assert.equal(stdout, '');
-  lab.nft(stage.host, portRuleset({ ...NO_PORTS, allowsRouters: true }));
+  lab.nft(fixture.host, portRuleset({ ...NO_PORTS, allowsRouters: true }));
   assert.deepEqual(await arrivals(near.mac, 134), [true, true, true, true, true]);
 });
 
-e2e('nor does a cut within the headers', [], async (lab) => {
-  const stage = await PortStage.start(lab, true);
-  const [near] = stage.pods;
-  const overlay = await stage.addOverlay();
-  const ips = { from: overlay.ipv6, to: near.ipv6 };
-  const arrivals = (tags: readonly number[]): Promise<boolean[]> => {
-    const mark = stage.mark();
-    const options = Buffer.from([Protocol.icmpv6, 1, 1, 12, ...marked(mark), 0, 0, 0, 0]);
-    const packet = Buffer.concat([options, icmpError(ips, [134, 0], Buffer.alloc(8))]);
-    const fragments = ipv6Fragments(ips, DESTINATION_OPTIONS, packet, options.length);
-    const macs = { from: overlay.mac, to: near.mac };
-    const frames = fragments.map((one) => ethernet(macs, EtherType.ipv6, one, tags));
-    return stage.arrivals(overlay, near, [{ mark, frames }]);
-  };
-  assert.deepEqual([await arrivals([]), await arrivals([0])], [[false], [false]]);
-  lab.nft(stage.host, portRuleset({ ...NO_PORTS, allowsRouters: true }));
-  assert.deepEqual(await arrivals([0]), [true]);
-});
+e2e(
+  'a router advertisement that is fragmented before its ICMPv6 header is dropped',
+  [],
+  async (lab) => {
+    const fixture = await PortFixture.start(lab, true);
+    const [near] = fixture.pods;
+    const overlay = await fixture.addOverlay();
+    const ips = { from: overlay.ipv6, to: near.ipv6 };
+    const arrivals = (tags: readonly number[]): Promise<boolean[]> => {
+      const mark = fixture.mark();
+      const options = Buffer.from([Protocol.icmpv6, 1, 1, 12, ...marked(mark), 0, 0, 0, 0]);
+      const packet = Buffer.concat([options, icmpError(ips, [134, 0], Buffer.alloc(8))]);
+      const fragments = ipv6Fragments(ips, DESTINATION_OPTIONS, packet, options.length);
+      const macs = { from: overlay.mac, to: near.mac };
+      const frames = fragments.map((one) => ethernet(macs, EtherType.ipv6, one, tags));
+      return fixture.arrivals(overlay, near, [{ mark, frames }]);
+    };
+    assert.deepEqual([await arrivals([]), await arrivals([0])], [[false], [false]]);
+    lab.nft(fixture.host, portRuleset({ ...NO_PORTS, allowsRouters: true }));
+    assert.deepEqual(await arrivals([0]), [true]);
+  },
+);
 
-e2e('full tables of counters let nothing pass', [], async (lab) => {
-  const stage = await PortStage.start(lab, true);
-  const [near, mallory, victim] = stage.pods;
-  // Of pods that were on this host once.
+e2e('spoofed frames are still dropped when the counter sets are full', [], async (lab) => {
+  const fixture = await PortFixture.start(lab, true);
+  const [near, mallory, victim] = fixture.pods;
+  // Fill the sets with the ports of deleted pods.
   const former = Array.from({ length: 16_384 }, (_, index) => `"vethwepl${index}"`).join();
   for (const set of ['unknown', 'flood', 'blocked']) {
-    lab.nft(stage.host, `add element bridge weave-ports ${set} { ${former} }`);
+    lab.nft(fixture.host, `add element bridge weave-ports ${set} { ${former} }`);
   }
-  const mark = stage.mark();
+  const mark = fixture.mark();
   const datagram = udp({ from: victim.ip, to: near.ip }, [4444, 5555], marked(mark));
   const packet = ipv4({ from: victim.ip, to: near.ip }, Protocol.udp, datagram);
   const frames = [frameOf(mallory, near, packet)];
-  assert.deepEqual(await stage.arrivals(mallory, near, [{ mark, frames }]), [false]);
+  assert.deepEqual(await fixture.arrivals(mallory, near, [{ mark, frames }]), [false]);
 });
 
-e2e('no rule needs the names of /etc/protocols, which images lack', ['unshare'], async (lab) => {
+e2e('port and policy rules load without /etc/protocols', ['unshare'], async (lab) => {
   const host = lab.addNetns('node');
   const withoutNames = (script: string, input: string) =>
     lab.exec(

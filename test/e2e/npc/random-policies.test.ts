@@ -1,9 +1,9 @@
 /**
- * Random pods, namespaces and policies in the kernel: connections of TCP, UDP and SCTP by IPv4 and
- * IPv6 between pods on the bridges of two nodes go as a direct reading of the specification says.
- * A failure names the seed.
+ * Applies random pods, namespaces and policies on two nodes, and compares real TCP, UDP and SCTP
+ * connections over IPv4 and IPv6 with a reference model of the specification. Failures report the
+ * seed.
  *
- *   [10.32.4.1, 3, 5] ── bridge of n1 ── cable ── bridge of n2 ── [10.32.4.2, 4, 6]
+ *   [10.32.4.1, 3, 5] ── bridge of n1 ── veth ── bridge of n2 ── [10.32.4.2, 4, 6]
  *   [203.0.113.10] ── router of n1
  */
 import assert from 'node:assert/strict';
@@ -33,14 +33,14 @@ const PLACES: Places = {
   fewestPods: PODS,
 };
 const OUTSIDE = '203.0.113.10';
-/** So many are looked through for each seed. */
+/** Number of random clusters generated for each seed. */
 const CANDIDATES = 200;
 const SEEDS = [1, 2, 3].slice(0, searchSize(2, 3));
 const WORLDS_EACH = searchSize(3, 6);
 const NODES = ['n1', 'n2'];
 const nodeOf = (index: number): number => index % NODES.length;
 
-/** More would leave little to judge. */
+/** Marks only the last pod as finished, because more would leave too few pods to test. */
 function withOneFinished(world: World): World {
   const pods = world.pods.map((pod, index) => ({ ...pod, finished: index === PODS - 1 }));
   return { ...world, pods };
@@ -64,15 +64,18 @@ function triesOf(world: World): Try[] {
   );
 }
 
-/** Worlds in which some connection passes only without the policies. */
-function tellingWorlds(seed: number): World[] {
+/** Returns random clusters in which the policies deny at least one connection. */
+function worldsWithDenials(seed: number): World[] {
   const worlds = fc.sample(worldOf(PLACES), { seed, numRuns: CANDIDATES }).map(withOneFinished);
-  const telling = worlds.filter((world) => triesOf(world).some(({ expected }) => !expected));
-  assert.ok(telling.length >= WORLDS_EACH, `seed ${seed} has too few worlds with isolated pods`);
-  return telling.slice(0, WORLDS_EACH);
+  const withDenials = worlds.filter((world) => triesOf(world).some(({ expected }) => !expected));
+  assert.ok(
+    withDenials.length >= WORLDS_EACH,
+    `seed ${seed} has too few worlds with isolated pods`,
+  );
+  return withDenials.slice(0, WORLDS_EACH);
 }
 
-test('random policies by real connections', async (t) => {
+test('real connections match the reference model under random network policies', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
   await lab.explain(t, async () => {
@@ -83,7 +86,7 @@ test('random policies by real connections', async (t) => {
     bridges.addOutside(OUTSIDE);
     await bridges.ready();
     for (const seed of SEEDS) {
-      const worlds = tellingWorlds(seed);
+      const worlds = worldsWithDenials(seed);
       const counts = { allowed: 0, denied: 0 };
       for (const [index, world] of worlds.entries()) {
         const title = `seed ${seed}, world ${index}`;

@@ -1,5 +1,5 @@
 /**
- * Five hosts, all connected to all: a broadcast reaches each workload exactly once.
+ * Tests that a broadcast reaches each workload exactly once in a full mesh of five hosts.
  *
  *   w1 ── [h1] ─┐
  *   …           ├── switch

@@ -1,7 +1,8 @@
 /**
- * Which cipher seals the data: agreed on by both ends, restricted by --cipher.
+ * Tests negotiation of the data cipher, and restricting it with --cipher.
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
+ *
  *
  * @tools aegis
  */
@@ -14,36 +15,36 @@ import { sealedMtu } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
-/** Both ends' attributes once the path MTU is known, and traffic passes. */
-async function agreed(hosts: readonly [Host, Host]): Promise<(string | undefined)[]> {
+/** Waits for traffic and path MTU discovery, then returns the cipher that each host reports. */
+async function negotiatedCiphers(hosts: readonly [Host, Host]): Promise<(string | undefined)[]> {
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
   await waitFor('answer', 5_000, () => w1.reaches(w2.address));
-  const said: (string | undefined)[] = [];
+  const ciphers: (string | undefined)[] = [];
   for (const host of hosts) {
     const { Attrs, Info } = await waitFor('path MTU', 5_000, async () =>
       (await host.connections()).find(({ Attrs }) => Attrs?.['mtu'] !== undefined),
     );
     assert.match(Info, /^encrypted +sleeve/);
     assert.equal(Attrs?.['encrypted'], true);
-    said.push(Attrs?.['cipher'] as string | undefined);
+    ciphers.push(Attrs?.['cipher'] as string | undefined);
   }
-  return said;
+  return ciphers;
 }
 
-/** What two routers take that accept all ciphers. */
+/** The cipher that two routers negotiate when both accept every cipher. */
 const BEST = aegisAead() === null ? 'aes-256-gcm' : 'aegis-256';
 
-e2e('two routers of ours take the fastest cipher by themselves', [], async (lab) => {
+e2e('two v3 routers negotiate the fastest cipher by default', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   await startMesh(hosts, { password: PASSWORD });
-  assert.deepEqual(await agreed(hosts), [BEST, BEST]);
+  assert.deepEqual(await negotiatedCiphers(hosts), [BEST, BEST]);
   const shown = await hosts[0].weaveOk('status', 'connections');
   assert.match(shown, new RegExp(` cipher=${BEST} encrypted=`));
   const [connection] = await hosts[1].connections();
   assert.equal(connection?.Attrs?.['mtu'], sealedMtu(1500));
 });
 
-e2e('one end that accepts NaCl alone is enough for NaCl', [], async (lab) => {
+e2e('NaCl is used if one peer accepts only NaCl', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   await hosts[0].startRouter({ password: PASSWORD });
   await hosts[1].startRouter({
@@ -54,36 +55,40 @@ e2e('one end that accepts NaCl alone is enough for NaCl', [], async (lab) => {
   for (const [index, host] of hosts.entries()) {
     await host.waitEstablished(hosts[1 - index] as Host);
   }
-  assert.deepEqual(await agreed(hosts), [undefined, undefined]);
+  assert.deepEqual(await negotiatedCiphers(hosts), [undefined, undefined]);
 });
 
-e2e('nothing in common is refused with the reason on both sides, until mended', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  await h1.startRouter({ password: PASSWORD, args: ['--cipher=aes-256-gcm'] });
-  await h2.startRouter({ password: PASSWORD, args: ['--cipher=nacl'], peers: [h1.address] });
-  for (const [host, other, arrow, lists] of [
-    [h1, h2, '<-', '(theirs: nacl; ours: aes-256-gcm)'],
-    [h2, h1, '->', '(theirs: aes-256-gcm; ours: nacl)'],
-  ] as const) {
-    await waitFor(`reason in the status of ${host.label}`, 20_000, async () => {
-      const lines = (await host.weaveOk('status', 'connections')).split('\n');
-      return lines.some(
-        (line) =>
-          line.startsWith(arrow) &&
-          line.includes(other.address) &&
-          line.includes(`no cipher in common with peer ${lists}`),
-      );
-    });
-  }
-  await h2.stopRouter();
-  await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
-  await h1.waitEstablished(h2);
-  await h2.waitEstablished(h1);
-  assert.deepEqual(await agreed(hosts), ['aes-256-gcm', 'aes-256-gcm']);
-});
+e2e(
+  'a connection with no common cipher is refused, and both hosts show the reason',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await h1.startRouter({ password: PASSWORD, args: ['--cipher=aes-256-gcm'] });
+    await h2.startRouter({ password: PASSWORD, args: ['--cipher=nacl'], peers: [h1.address] });
+    for (const [host, other, arrow, lists] of [
+      [h1, h2, '<-', '(theirs: nacl; ours: aes-256-gcm)'],
+      [h2, h1, '->', '(theirs: aes-256-gcm; ours: nacl)'],
+    ] as const) {
+      await waitFor(`reason in the status of ${host.label}`, 20_000, async () => {
+        const lines = (await host.weaveOk('status', 'connections')).split('\n');
+        return lines.some(
+          (line) =>
+            line.startsWith(arrow) &&
+            line.includes(other.address) &&
+            line.includes(`no cipher in common with peer ${lists}`),
+        );
+      });
+    }
+    await h2.stopRouter();
+    await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
+    await h1.waitEstablished(h2);
+    await h2.waitEstablished(h1);
+    assert.deepEqual(await negotiatedCiphers(hosts), ['aes-256-gcm', 'aes-256-gcm']);
+  },
+);
 
-e2e('without a password the ciphers do not matter', [], async (lab) => {
+e2e('--cipher is ignored when no password is set', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   await hosts[0].startRouter({ args: ['--cipher=aes-256-gcm'] });
   await hosts[1].startRouter({ args: ['--cipher=nacl'], peers: [hosts[0].address] });

@@ -1,6 +1,6 @@
 /**
- * Hosts behind routers that translate addresses reach each other without a relay where that is
- * possible, and say why where it isn't. test/support/lab/homes.ts has the picture.
+ * Tests NAT traversal. Hosts behind NATs connect directly where possible, and otherwise report why
+ * they are relayed. See test/support/lab/homes.ts for the topology.
  *
  * @tools conntrack miniupnpd
  */
@@ -19,7 +19,7 @@ import { Workload } from '../../support/lab/workload.js';
 import { PingStream, pingArguments } from '../../support/traffic/ping-stream.js';
 import { patient, waitFor } from '../../support/wait.js';
 
-interface Stage {
+interface Fixture {
   readonly open: readonly [Host, Host];
   readonly homes: readonly [Home, Home];
   readonly workloads: readonly [Workload, Workload];
@@ -29,7 +29,7 @@ async function start(
   lab: Lab,
   kinds: readonly [Translation, Translation],
   prepare: (homes: readonly Home[]) => void = () => {},
-): Promise<Stage> {
+): Promise<Fixture> {
   const { open, homes } = hostsAtHome(lab, kinds);
   prepare(homes);
   const [a, b] = homes as readonly [Home, Home];
@@ -47,7 +47,7 @@ async function start(
   return { open, homes: [a, b], workloads };
 }
 
-/** The line of `weave status connections` about the other home. */
+/** Returns the line of `weave status connections` for the other host. */
 async function lineAbout(host: Host, other: Host): Promise<string> {
   const page = await host.weaveOk('status', 'connections');
   return page.split('\n').find((line) => line.includes(`(${other.nickname})`)) ?? '';
@@ -63,24 +63,28 @@ const MATRIX = [
 ] as const;
 
 for (const [left, right, expected] of MATRIX) {
-  e2e(`a ${left} and a ${right} router`, ['conntrack'], async (lab) => {
-    const { homes, workloads } = await start(lab, [left, right]);
-    const [a, b] = [homes[0].host, homes[1].host];
-    for (const [host, other] of [
-      [a, b],
-      [b, a],
-    ] as const) {
-      await waitFor(`"${expected}"`, 60_000, async () => {
-        await workloads[0].reaches(workloads[1].address);
-        return (await lineAbout(host, other)).includes(expected);
-      });
-    }
-    assert.ok(await workloads[0].reaches(workloads[1].address));
-  });
+  e2e(
+    `hosts behind "${left}" and "${right}" NATs communicate, and their status includes "${expected}"`,
+    ['conntrack'],
+    async (lab) => {
+      const { homes, workloads } = await start(lab, [left, right]);
+      const [a, b] = [homes[0].host, homes[1].host];
+      for (const [host, other] of [
+        [a, b],
+        [b, a],
+      ] as const) {
+        await waitFor(`"${expected}"`, 60_000, async () => {
+          await workloads[0].reaches(workloads[1].address);
+          return (await lineAbout(host, other)).includes(expected);
+        });
+      }
+      assert.ok(await workloads[0].reaches(workloads[1].address));
+    },
+  );
 }
 
 e2e(
-  'a router that restarts costs two seconds, and so does the relay',
+  'traffic between NATed hosts pauses for under two seconds when a NAT or the relays restart',
   ['conntrack'],
   async (lab) => {
     const { open, homes, workloads } = await start(lab, ['strict', 'strict']);
@@ -106,7 +110,7 @@ e2e(
 );
 
 e2e(
-  'a router that leads ports here makes it an ordinary connection',
+  'a port mapping on the NAT gateway allows a direct inbound connection',
   ['miniupnpd'],
   async (lab) => {
     const { homes, workloads } = await start(lab, ['random', 'random'], ([home]) => {

@@ -1,6 +1,6 @@
 /**
- * The data path with each cipher and each way to talk to the kernel, over a cable that loses and
- * reorders: nothing may arrive changed, and everything must arrive that is sent again.
+ * Tests the data path with each cipher and offload mode over a link that drops and reorders
+ * packets. No data may be corrupted, and retransmitted data must arrive.
  *
  *   w1 10.40.0.1 ── [h1] ══ loses 1 %, reorders 2 % ══ [h2] ── 10.40.0.2 w2
  *
@@ -32,15 +32,15 @@ import { waitFor } from '../../support/wait.js';
 const TRANSFER_BYTES = Number(process.env['WEAVE_TRANSFER_BYTES'] ?? searchSize(4, 16) * 1024 ** 2);
 const TRANSFER_LIMIT_MS = transferLimitMs(TRANSFER_BYTES);
 const TOOLS = ['nft', 'ping', 'tcpdump', 'socat'];
-/** What kernels may lack. */
-const MAY_LACK = ['tap-udp'];
+/** Offloads that the kernel may not support. */
+const OPTIONAL_OFFLOADS = ['tap-udp'];
 
-/** The status says what is in use. */
+/** Checks that the report and metrics show the expected offloads. */
 async function checkEngine(host: Host, engine: string): Promise<void> {
   const { Offloads } = await dataPlaneOf(host);
   const isOff = engine === 'no offloads';
   for (const { Name, Enabled } of Offloads) {
-    if (!MAY_LACK.includes(Name)) assert.equal(Enabled, !isOff, Name);
+    if (!OPTIONAL_OFFLOADS.includes(Name)) assert.equal(Enabled, !isOff, Name);
   }
   const { body } = await host.api('GET', '/metrics');
   assert.ok(body.includes(`weave_offload_enabled{offload="udp-segment"} ${isOff ? 0 : 1}\n`), body);
@@ -80,8 +80,8 @@ async function exercise(t: TestContext, w1: Workload, w2: Workload): Promise<voi
   await vlanPing(t, w1, w2);
 }
 
-/** Each cipher once; `--thorough` tries every pair. */
-const USUAL = ['aes-256-gcm, offloads', 'nacl, offloads', 'plain, no offloads'];
+/** The default combinations, which cover each cipher once. `--thorough` runs all of them. */
+const DEFAULT_PAIRS = ['aes-256-gcm, offloads', 'nacl, offloads', 'plain, no offloads'];
 const PAIRS = Object.entries(CIPHERS).flatMap(([cipher, { sealed, args }]) =>
   Object.entries(ENGINES).map(([engine, engineArgs], index) => {
     return { cipher, engine, sealed, args: [...args, ...engineArgs], seed: index + 1 };
@@ -90,8 +90,8 @@ const PAIRS = Object.entries(CIPHERS).flatMap(([cipher, { sealed, args }]) =>
 
 for (const { cipher, engine, sealed, args, seed } of PAIRS) {
   const pair = `${cipher}, ${engine}`;
-  if (searchSize(1, 2) === 1 && !USUAL.includes(pair)) continue;
-  test(`a bad cable with ${pair}`, async (t) => {
+  if (searchSize(1, 2) === 1 && !DEFAULT_PAIRS.includes(pair)) continue;
+  test(`data arrives intact over a lossy, reordering link (${pair})`, async (t) => {
     if (!requireTun(t) || !requireNetns(t)) return;
     if (!TOOLS.every((tool) => requireTool(t, tool))) return;
     const lab = Lab.forTest(t);

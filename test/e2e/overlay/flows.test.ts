@@ -1,6 +1,6 @@
 /**
- * Who talks to whom, sampled. With a password all frames pass the router; without one the kernel
- * forwards most of them.
+ * Tests flow sampling. With a password, every frame passes through the router. Without one, the
+ * kernel forwards most frames.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
  */
@@ -14,8 +14,8 @@ import { waitFor } from '../../support/wait.js';
 const PING_BYTES = 1000;
 
 for (const password of [PASSWORD, '']) {
-  const how = password === '' ? 'in the clear' : 'encrypted';
-  e2e(`flows are shown while they are wanted, ${how}`, [], async (lab) => {
+  const how = password === '' ? 'unencrypted' : 'encrypted';
+  e2e(`--sample-flows reports the rate of each flow (${how})`, [], async (lab) => {
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
     const [h1, h2] = hosts;
     const args = ['--sample-flows'];
@@ -33,7 +33,8 @@ for (const password of [PASSWORD, '']) {
     };
     for (const host of [h1, h2]) {
       for (const [from, to] of [[w1, w2] as const, [w2, w1] as const]) {
-        // Twenty a second; a busy machine may send fewer. Twice as many would be counted twice.
+        // Expect 20 pings per second, or fewer on a busy machine. The upper bound detects double
+        // counting.
         const rate = await waitFor(`flow on ${host.label}`, 20_000, async () => {
           const seen = await rateOn(host, from, to);
           return seen > 5 * PING_BYTES ? seen : undefined;

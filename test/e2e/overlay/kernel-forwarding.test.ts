@@ -1,5 +1,5 @@
 /**
- * Unencrypted connections whose frames the kernel forwards by itself.
+ * Tests fastdp, in which the kernel forwards the frames of unencrypted connections.
  *
  *   w1 10.40.0.1 ── [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── 10.40.0.2 w2
  */
@@ -34,7 +34,7 @@ async function twoHosts(
   return [...hosts, ...workloads];
 }
 
-/** Pings until `work` is done. @returns how many were not answered. */
+/** Pings while `work` runs, and returns the number of lost packets. */
 async function lossDuring(
   from: Workload,
   to: Workload,
@@ -53,7 +53,7 @@ async function lossDuring(
 
 for (const underlay of ['4', '6'] as const) {
   e2e(
-    `frames pass over IPv${underlay} while either router is killed and comes back`,
+    `fastdp over IPv${underlay} loses no packets while either router is killed and restarted`,
     [],
     async (lab) => {
       const [h1, h2, w1, w2] = await twoHosts(lab, underlay);
@@ -71,13 +71,13 @@ for (const underlay of ['4', '6'] as const) {
   );
 }
 
-/** The line of `weave status connections` for another host. */
+/** Returns the line of `weave status connections` for the other host. */
 async function statusLine(host: Host, other: Host): Promise<string> {
   const page = await host.weaveOk('status', 'connections');
   return page.split('\n').find((line) => line.includes(other.name)) ?? '';
 }
 
-e2e('VXLAN of other hosts passes by the rules that keep workloads from it', [], async (lab) => {
+e2e('VXLAN packets are accepted from other hosts and dropped from workloads', [], async (lab) => {
   const [h1, , w1] = await twoHosts(lab);
   const rules = async (chain: string): Promise<string> =>
     (await lab.exec(h1.netns, ['nft', 'list', 'chain', 'ip', 'weave', chain])).stdout;
@@ -90,37 +90,45 @@ e2e('VXLAN of other hosts passes by the rules that keep workloads from it', [], 
   assert.match(await rules('peers'), /udp dport 6783-6784 counter packets 1/);
 });
 
-e2e('a path that goes silent is left for sleeve and taken again', [], async (lab) => {
-  const [h1, h2, w1, w2] = await twoHosts(lab);
-  assert.match(await statusLine(h1, h2), /established fastdp 7a:\S+ mtu=\d+( rtt=\S+ loss=\S+)?$/);
-  // h1 confirms the last frame of h2 at its next look. If that is lost, h2 notices the fault first.
-  await holdFor(3 * LOOK_MS);
-  // A firewall that appears between the hosts, in one direction only.
-  const fault =
-    'add table inet no_vxlan; add chain inet no_vxlan in { type filter hook input priority 0; }';
-  lab.nft(h2.netns, `${fault}; add rule inet no_vxlan in udp dport 6784 drop`);
-  await waitFor('answer by sleeve', ANSWER_LIMIT_MS, () => w1.reaches(w2.address));
-  await waitOverlays(h1, h2, 'sleeve');
-  assert.match(await statusLine(h1, h2), /sleeve .*\(no fastdp: no reply from the peer\)$/);
-  assert.match(
-    await statusLine(h2, h1),
-    /sleeve .*\(no fastdp: the peer is not receiving heartbeats from this host\)$/,
-  );
-  const lost = await lossDuring(w1, w2, async () => {
-    lab.nft(h2.netns, 'delete table inet no_vxlan');
-    await waitOverlays(h1, h2, 'fastdp');
-    await holdFor(1_000);
-  });
-  assert.equal(lost, 0);
-  const { body } = await h1.api('GET', '/metrics');
-  assert.match(body, /^weave_mesh_events_total\{event="overlay-switched"\} [2-9]$/m);
-  assert.match(
-    readFileSync(h1.router?.logPath ?? '', 'utf8'),
-    /connection switched overlay .*overlay=sleeve .*no reply from the peer/,
-  );
-});
+e2e(
+  'a connection falls back to sleeve while VXLAN is blocked, and then returns to fastdp',
+  [],
+  async (lab) => {
+    const [h1, h2, w1, w2] = await twoHosts(lab);
+    assert.match(
+      await statusLine(h1, h2),
+      /established fastdp 7a:\S+ mtu=\d+( rtt=\S+ loss=\S+)?$/,
+    );
+    // Let h1 acknowledge h2's last frame at its next poll. If that acknowledgement were dropped, h2
+    // would detect the failure first.
+    await holdFor(3 * LOOK_MS);
+    // Block VXLAN in one direction only.
+    const fault =
+      'add table inet no_vxlan; add chain inet no_vxlan in { type filter hook input priority 0; }';
+    lab.nft(h2.netns, `${fault}; add rule inet no_vxlan in udp dport 6784 drop`);
+    await waitFor('answer by sleeve', ANSWER_LIMIT_MS, () => w1.reaches(w2.address));
+    await waitOverlays(h1, h2, 'sleeve');
+    assert.match(await statusLine(h1, h2), /sleeve .*\(no fastdp: no reply from the peer\)$/);
+    assert.match(
+      await statusLine(h2, h1),
+      /sleeve .*\(no fastdp: the peer is not receiving heartbeats from this host\)$/,
+    );
+    const lost = await lossDuring(w1, w2, async () => {
+      lab.nft(h2.netns, 'delete table inet no_vxlan');
+      await waitOverlays(h1, h2, 'fastdp');
+      await holdFor(1_000);
+    });
+    assert.equal(lost, 0);
+    const { body } = await h1.api('GET', '/metrics');
+    assert.match(body, /^weave_mesh_events_total\{event="overlay-switched"\} [2-9]$/m);
+    assert.match(
+      readFileSync(h1.router?.logPath ?? '', 'utf8'),
+      /connection switched overlay .*overlay=sleeve .*no reply from the peer/,
+    );
+  },
+);
 
-e2e('hosts with and without the kernel path form one network', [], async (lab) => {
+e2e('hosts with and without fastdp interoperate in one network', [], async (lab) => {
   const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
   const [h1, h2, h3, h4] = hosts;
   for (const [index, host] of hosts.entries()) {

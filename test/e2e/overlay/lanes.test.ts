@@ -1,5 +1,6 @@
 /**
- * Lanes, forced on whatever number of cores. The tests run in this order on the same hosts.
+ * Tests forwarding lanes, which are enabled explicitly regardless of the core count. The subtests
+ * run in order on the same hosts.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2        h1 and h2 have three lanes,
  *                   └────── [h3]              h3 has one; w2 moves there in the end
@@ -25,12 +26,18 @@ import { waitFor } from '../../support/wait.js';
 const TOOLS = ['iperf3', 'ss', 'ethtool'];
 const withLanes = (count: number) => ({ password: PASSWORD, args: [`--lanes=${count}`] });
 
-/** Loaded before a router: SIGUSR2 ends the thread of its first lane, as a lack of memory would. */
+/**
+ * Preload script that terminates the first lane's thread on SIGUSR2, as running out of memory
+ * would.
+ */
 const END_LANE = `const threads = [];
   process.on('worker', (thread) => threads.push(thread));
   process.on('SIGUSR2', () => threads[1].terminate());`;
 
-/** Until the first data plane and so many lanes have carried frames to the host. */
+/**
+ * Waits until the main data plane and the given number of lanes have each delivered traffic to the
+ * host.
+ */
 async function waitSpread(host: Host, lanes: number): Promise<void> {
   const counted = countLanes(host);
   await waitFor(`frames in ${lanes} lanes`, 10_000, async () =>
@@ -38,86 +45,102 @@ async function waitSpread(host: Host, lanes: number): Promise<void> {
   );
 }
 
-e2e('lanes share the flows, and their faults cost only speed', TOOLS, async (lab, t) => {
-  if (!requireBpf(t)) return;
-  const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  await startMesh([h1, h2], withLanes(3));
-  await waitLanes([h1, h2], 3);
-  const [w1, w2] = [plugWorkload(h1, 1), plugWorkload(h2, 2)];
-  const streams = await startStreams(w1, w2);
-
-  await t.test('each carries flows, and the report has the sums', async () => {
-    const sent = async () => (await h1.report()).WeaveNet?.DataPlane?.Traffic[0]?.BytesSent ?? 0;
-    await waitSpread(h2, 3);
-    const before = await sent();
-    const counted = countLanes(h2);
-    await streams.moved();
-    const arrived = (await counted()).reduce((sum, bytes) => sum + bytes);
-    assert.ok((await sent()) - before > 0.8 * arrived);
-    assert.match(await h1.weaveOk('status', 'connections'), / sleeve .* lanes=3 /);
-  });
-
-  await t.test('closed ports are left, and the remedy of doctor opens them', async () => {
-    setFirewall(h2, 'udp dport 6804-6806 drop');
-    await waitLanes([h1, h2], 0);
-    await streams.moved();
-    const blocked = /established .* sleeve .* blocked=lane1,lane2,lane3 /;
-    assert.match(await h1.weaveOk('status', 'connections'), blocked);
-    const { stdout } = await h2.weave('doctor');
-    const remedy = /lanes: this host blocks incoming UDP .* 6804, .*\n.*-> nft '(.*)'/.exec(stdout);
-    lab.nft(h2.netns, remedy?.[1] ?? assert.fail(stdout));
+e2e(
+  'flows are spread across lanes, and traffic continues when lanes fail',
+  TOOLS,
+  async (lab, t) => {
+    if (!requireBpf(t)) return;
+    const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    await startMesh([h1, h2], withLanes(3));
     await waitLanes([h1, h2], 3);
-  });
+    const [w1, w2] = [plugWorkload(h1, 1), plugWorkload(h2, 2)];
+    const streams = await startStreams(w1, w2);
 
-  await t.test('with one port closed, the other lanes go on', async () => {
-    setFirewall(h2, 'udp dport 6804 drop');
-    await waitLanes([h1, h2], 2);
-    await streams.moved();
-    setFirewall(h2);
-    await waitLanes([h1, h2], 3);
-  });
+    await t.test(
+      'every lane carries traffic, and the report includes all lanes in its totals',
+      async () => {
+        const sent = async () =>
+          (await h1.report()).WeaveNet?.DataPlane?.Traffic[0]?.BytesSent ?? 0;
+        await waitSpread(h2, 3);
+        const before = await sent();
+        const counted = countLanes(h2);
+        await streams.moved();
+        const arrived = (await counted()).reduce((sum, bytes) => sum + bytes);
+        assert.ok((await sent()) - before > 0.8 * arrived);
+        assert.match(await h1.weaveOk('status', 'connections'), / sleeve .* lanes=3 /);
+      },
+    );
 
-  await t.test('a deleted TAP device comes back with its queues in order', async () => {
-    lab.ip(h1.netns, ['link delete vethwe-tap']);
-    await streams.moved();
-    await waitSpread(h2, 3);
-    lab.ip(w1.netns, ['neigh flush all']);
-    await waitFor('answer to a broadcast', 10_000, () => w1.reaches(w2.address));
-  });
+    await t.test(
+      'lanes with blocked ports are disabled, and the fix from weave doctor restores them',
+      async () => {
+        setFirewall(h2, 'udp dport 6804-6806 drop');
+        await waitLanes([h1, h2], 0);
+        await streams.moved();
+        const blocked = /established .* sleeve .* blocked=lane1,lane2,lane3 /;
+        assert.match(await h1.weaveOk('status', 'connections'), blocked);
+        const { stdout } = await h2.weave('doctor');
+        const fix = /lanes: this host blocks incoming UDP .* 6804, .*\n.*-> nft '(.*)'/.exec(
+          stdout,
+        );
+        lab.nft(h2.netns, fix?.[1] ?? assert.fail(stdout));
+        await waitLanes([h1, h2], 3);
+      },
+    );
 
-  await t.test('a host gets lanes by a restart, and the smaller number counts', async () => {
-    const peers = [h1.address, h2.address];
-    for (const count of [0, 1]) {
-      await h3.stopRouter();
-      await h3.startRouter({ ...withLanes(count), peers });
-      await waitLanes([h1, h3], count);
-    }
-    await waitFullMesh([h1, h2, h3]);
-  });
-
-  await t.test('flows follow a workload that moves', async () => {
-    await moveWorkload(w2, h3);
-    await streams.moved();
-    await waitSpread(h3, 1);
-  });
-
-  await t.test('a removed host gets nothing through lanes', async () => {
-    await h1.weaveOk('remove', '--yes', '--keep-new', h3.nickname);
-    const counted = countLanes(h3);
-    let before = '';
-    await waitFor('silence', 10_000, async () => {
-      await w1.reaches(w2.address);
-      const [last, now] = [before, `${await counted()}`];
-      before = now;
-      return last === now;
+    await t.test("blocking one lane's port leaves the other lanes running", async () => {
+      setFirewall(h2, 'udp dport 6804 drop');
+      await waitLanes([h1, h2], 2);
+      await streams.moved();
+      setFirewall(h2);
+      await waitLanes([h1, h2], 3);
     });
-    assert.equal(await w1.reaches(w2.address), false);
-  });
-  await streams.stop();
-});
+
+    await t.test(
+      'a deleted TAP device is recreated with a working queue for each lane',
+      async () => {
+        lab.ip(h1.netns, ['link delete vethwe-tap']);
+        await streams.moved();
+        await waitSpread(h2, 3);
+        lab.ip(w1.netns, ['neigh flush all']);
+        await waitFor('answer to a broadcast', 10_000, () => w1.reaches(w2.address));
+      },
+    );
+
+    await t.test('two hosts use the smaller of their configured lane counts', async () => {
+      const peers = [h1.address, h2.address];
+      for (const count of [0, 1]) {
+        await h3.stopRouter();
+        await h3.startRouter({ ...withLanes(count), peers });
+        await waitLanes([h1, h3], count);
+      }
+      await waitFullMesh([h1, h2, h3]);
+    });
+
+    await t.test('TCP streams continue when a workload moves to another host', async () => {
+      await moveWorkload(w2, h3);
+      await streams.moved();
+      await waitSpread(h3, 1);
+    });
+
+    await t.test('a removed host receives no traffic on any lane', async () => {
+      await h1.weaveOk('remove', '--yes', '--keep-new', h3.nickname);
+      const counted = countLanes(h3);
+      let before = '';
+      await waitFor('silence', 10_000, async () => {
+        await w1.reaches(w2.address);
+        const [last, now] = [before, `${await counted()}`];
+        before = now;
+        return last === now;
+      });
+      assert.equal(await w1.reaches(w2.address), false);
+    });
+    await streams.stop();
+  },
+);
 
 e2e(
-  'lanes work over IPv6, with fresh keys, and beside a port that is taken',
+  "lanes work over IPv6, across rekeys, and when one lane's port is already in use",
   TOOLS,
   async (lab, t) => {
     if (!requireBpf(t)) return;
@@ -135,7 +158,7 @@ e2e(
     );
     const streams = await startStreams(plugWorkload(h1, 1), plugWorkload(h2, 2));
     const plane = async () => (await h2.report()).WeaveNet?.DataPlane;
-    // Once in each data plane.
+    // Expect one rekey in the main data plane and one in the lane.
     await waitFor('new keys', 20_000, async () => ((await plane())?.KeyChanges ?? 0) >= 2);
     await waitSpread(h2, 1);
     await streams.moved();
@@ -146,7 +169,7 @@ e2e(
   },
 );
 
-e2e('if the thread of a lane dies, the first data plane takes all flows', TOOLS, async (lab, t) => {
+e2e("the main data plane takes over all flows when a lane's thread dies", TOOLS, async (lab, t) => {
   if (!requireBpf(t)) return;
   const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
   const env = { NODE_OPTIONS: `--import=data:text/javascript,${encodeURIComponent(END_LANE)}` };

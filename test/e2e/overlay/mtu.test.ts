@@ -1,8 +1,9 @@
 /**
- * The overlay uses what the underlay can carry, and follows when that shrinks.
+ * Tests that the overlay MTU follows the underlay's path MTU, including when it shrinks.
  *
- *   w1 ── [h1] ── switch ── [h2] ── w2          the switch drops what does not fit, silently
+ *   w1 ── [h1] ── switch ── [h2] ── w2          the switch silently drops oversized packets
  *   w1 ── [h1] ── gateway ── [h2] ── w2         the gateway sends ICMP "fragmentation needed"
+ *
  *
  * @tools iperf3
  */
@@ -14,7 +15,7 @@ import { BAD_CABLE, routedHosts, switchedHosts } from '../../support/lab/topolog
 import { agentIn, type Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
-/** A TCP stream over a path that has changed must move again within this time. */
+/** Time allowed for a TCP stream to resume after the path MTU changes. */
 const RECOVERY_MS = 30_000;
 const SMALL_MTU = 1300;
 
@@ -22,7 +23,7 @@ function overlayMtu(host: Host): () => Promise<number> {
   return async () => Number((await host.connections())[0]?.Attrs?.mtu ?? 0);
 }
 
-e2eOnBothPaths('a 9000-byte underlay is used', [], async (lab) => {
+e2eOnBothPaths('the overlay carries jumbo frames over a 9000-byte underlay', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 2, { mtu: 9000 });
   await startMesh(hosts, { password: PASSWORD, args: ['--mtu', '8900'] });
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
@@ -30,53 +31,65 @@ e2eOnBothPaths('a 9000-byte underlay is used', [], async (lab) => {
   await waitFor('overlay MTU above 8900', 20_000, async () => (await mtu()) >= 8900);
   assert.ok((await mtu()) <= 9000);
   await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
-  // 28 bytes of IPv4 and ICMP header fill the workload's MTU of 8900.
+  // The IPv4 and ICMP headers take 28 bytes of the workload's 8900-byte MTU.
   const large = await w1.ping(w2.address, { payloadBytes: 8900 - 28, df: true });
   assert.equal(large.received, 3, large.output);
   const status = await w1.host.weaveOk('status', 'connections');
   assert.match(status, /mtu=89\d\d/);
 });
 
-e2eOnBothPaths('an IPv6 underlay of 1,280 bytes carries packets of 1,280', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 2, { mtu: 1280, underlay: '6' });
-  await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
-  await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
-  const mtu = overlayMtu(w1.host);
-  await waitFor('known MTU', 20_000, async () => (await mtu()) > 0);
-  assert.ok((await mtu()) < 1280 && (await mtu()) >= 1172, `${await mtu()}`);
-  for (const [index, { netns }] of [w1, w2].entries()) {
-    lab.ip(netns, [`addr add fd00:40::${index + 1}/64 dev ethwe nodad`]);
-  }
-  await waitFor('first answer over IPv6', 10_000, () => w1.reaches('fd00:40::2'));
-  // No IPv6 host has to send smaller ones. 48 bytes are headers.
-  const least = await w1.ping('fd00:40::2', { payloadBytes: 1280 - 48 });
-  assert.equal(least.received, 3, least.output);
-  // After the first, the workload knows.
-  await waitFor('answers to larger packets', 10_000, async () => {
-    return (await w1.ping('fd00:40::2', { payloadBytes: 1376 - 48 })).received === 3;
-  });
-  for (const address of [w2.address, 'fd00:40::2']) {
-    const receiving = w2.agentResult<{ sha256: string }>(60_000, 'receive', '5002');
-    const args = [address, '5002', `${8 * 1024 ** 2}`];
-    const sent = await w1.agentResult<{ sha256: string }>(60_000, 'send', ...args);
-    assert.equal((await receiving).sha256, sent.sha256);
-  }
-});
+e2eOnBothPaths(
+  '1280-byte IPv6 packets are delivered over an underlay with an MTU of 1280',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2, { mtu: 1280, underlay: '6' });
+    await startMesh(hosts, { password: PASSWORD });
+    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
+    const mtu = overlayMtu(w1.host);
+    await waitFor('known MTU', 20_000, async () => (await mtu()) > 0);
+    assert.ok((await mtu()) < 1280 && (await mtu()) >= 1172, `${await mtu()}`);
+    for (const [index, { netns }] of [w1, w2].entries()) {
+      lab.ip(netns, [`addr add fd00:40::${index + 1}/64 dev ethwe nodad`]);
+    }
+    await waitFor('first answer over IPv6', 10_000, () => w1.reaches('fd00:40::2'));
+    // 1280 bytes is the minimum IPv6 MTU, of which 48 bytes are headers.
+    const least = await w1.ping('fd00:40::2', { payloadBytes: 1280 - 48 });
+    assert.equal(least.received, 3, least.output);
+    // The workload learns the path MTU from the first oversized packet.
+    await waitFor('answers to larger packets', 10_000, async () => {
+      return (await w1.ping('fd00:40::2', { payloadBytes: 1376 - 48 })).received === 3;
+    });
+    for (const address of [w2.address, 'fd00:40::2']) {
+      const receiving = w2.agentResult<{ sha256: string }>(60_000, 'receive', '5002');
+      const args = [address, '5002', `${8 * 1024 ** 2}`];
+      const sent = await w1.agentResult<{ sha256: string }>(60_000, 'send', ...args);
+      assert.equal((await receiving).sha256, sent.sha256);
+    }
+  },
+);
 
-e2eOnBothPaths('TCP survives an underlay that shrinks, with ICMP', ['iperf3'], async (lab) => {
-  const { hosts, gatewayNetns } = routedHosts(lab);
-  await shrinkUnderLoad(lab, hosts, () =>
-    lab.ip(gatewayNetns, [`link set right mtu ${SMALL_MTU}`]),
-  );
-});
+e2eOnBothPaths(
+  'TCP recovers when the underlay MTU shrinks and ICMP errors are sent',
+  ['iperf3'],
+  async (lab) => {
+    const { hosts, gatewayNetns } = routedHosts(lab);
+    await shrinkUnderLoad(lab, hosts, () =>
+      lab.ip(gatewayNetns, [`link set right mtu ${SMALL_MTU}`]),
+    );
+  },
+);
 
-e2eOnBothPaths('TCP survives an underlay that shrinks, without ICMP', ['iperf3'], async (lab) => {
-  const { hosts, switchNetns } = switchedHosts(lab, 2);
-  await shrinkUnderLoad(lab, hosts, () =>
-    lab.ip(switchNetns, [`link set h1 mtu ${SMALL_MTU}`, `link set h2 mtu ${SMALL_MTU}`]),
-  );
-});
+e2eOnBothPaths(
+  'TCP recovers when the underlay MTU shrinks without ICMP errors',
+  ['iperf3'],
+  async (lab) => {
+    const { hosts, switchNetns } = switchedHosts(lab, 2);
+    await shrinkUnderLoad(lab, hosts, () =>
+      lab.ip(switchNetns, [`link set h1 mtu ${SMALL_MTU}`, `link set h2 mtu ${SMALL_MTU}`]),
+    );
+  },
+);
 
 async function shrinkUnderLoad(lab: Lab, hosts: Host[], shrink: () => void): Promise<void> {
   await startMesh(hosts, { password: PASSWORD });
@@ -88,18 +101,19 @@ async function shrinkUnderLoad(lab: Lab, hosts: Host[], shrink: () => void): Pro
     return now > SMALL_MTU && now < 1500;
   });
   for (const host of hosts) {
-    // Grouped datagrams (GSO) would cross virtual cables uncut, and so whatever the MTU there.
+    // Disable GSO, because batched datagrams would cross a veth unsegmented and ignore its MTU.
     lab.ip(host.netns, ['link set eth0 gso_max_segs 1']);
   }
   const client = startStream(lab, w1, w2);
   await waitFor('stream under way', 10_000, () => bytesSeen(w2).then((bytes) => bytes > 1e6));
   shrink();
-  // More than what queues on the way can still deliver, which is less than 10 MB.
+  // Wait for 20 MB, because up to 10 MB may already be queued along the path.
   const wanted = (await bytesSeen(w2)) + 20e6;
   await waitFor('stream moving again', RECOVERY_MS, async () => (await bytesSeen(w2)) > wanted);
   await waitFor('smaller overlay MTU', RECOVERY_MS, async () => (await mtu()) < SMALL_MTU);
   client.kill('SIGKILL');
-  // The way back carried small packets only so far; its size is found by the first large ones.
+  // The reverse path has carried only small packets, so its MTU is not discovered until large ones
+  // are sent.
   await waitFor('answers larger than the path', RECOVERY_MS, async () => {
     return (await w1.ping(w2.address, { payloadBytes: 1348 })).received === 3;
   });
@@ -107,7 +121,7 @@ async function shrinkUnderLoad(lab: Lab, hosts: Host[], shrink: () => void): Pro
 
 function startStream(lab: Lab, from: Workload, to: Workload) {
   lab.start(to.netns, ['iperf3', '-s'], { label: 'iperf3-server' });
-  // More than the path carries after a shrink would only cost processor time.
+  // Limit the rate, because a faster stream would only waste CPU time.
   const retry = `until iperf3 -c ${to.address} -b 150M -t 120; do sleep 0.2; done`;
   return lab.start(from.netns, ['sh', '-c', `exec 2>&1; ${retry}`], { label: 'iperf3-client' });
 }
@@ -118,7 +132,7 @@ async function bytesSeen(workload: Workload): Promise<number> {
 }
 
 e2eOnBothPaths(
-  'workloads whose MTU exceeds the path speak TCP without any ICMP',
+  'MSS clamping keeps TCP working when the workload MTU exceeds the path MTU',
   [],
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2);
@@ -143,10 +157,10 @@ e2eOnBothPaths(
 );
 
 /**
- * Its network card has an MTU of 1500, and leads to a TAP device with the MTU of the bridge, as
- * libvirt makes it. The kernel drops what is too long for that.
+ * Attaches a simulated VM as libvirt would: its NIC has an MTU of 1500, but its TAP device has the
+ * bridge's MTU. The kernel drops frames that exceed the smaller MTU.
  */
-async function plugMachine(host: Host, name: string, cidr: string): Promise<string> {
+async function attachVm(host: Host, name: string, cidr: string): Promise<string> {
   const { lab } = host;
   const netns = lab.addNetns(name);
   const argv = [process.execPath, BAD_CABLE, host.netns, netns, name, '1', '0', '0', '0'];
@@ -163,17 +177,17 @@ async function plugMachine(host: Host, name: string, cidr: string): Promise<stri
   return netns;
 }
 
-e2eOnBothPaths('virtual machines speak TCP though their MTU is too large', [], async (lab) => {
+e2eOnBothPaths('TCP works between VMs whose MTU exceeds the bridge MTU', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
   await startMesh(hosts, { password: PASSWORD });
-  const sender = await plugMachine(h1, 'm1', '10.40.0.1/16');
+  const sender = await attachVm(h1, 'm1', '10.40.0.1/16');
   const receivers = [
     { host: h1, name: 'm2', address: '10.40.0.2' },
     { host: h2, name: 'm3', address: '10.40.0.3' },
   ];
   for (const { host, name, address } of receivers) {
-    const netns = await plugMachine(host, name, `${address}/16`);
+    const netns = await attachVm(host, name, `${address}/16`);
     const receiving = agentIn<{ sha256: string }>(netns, 60_000, 'receive', '5002');
     const args = [address, '5002', `${1024 ** 2}`];
     const sent = await agentIn<{ sha256: string }>(sender, 60_000, 'send', ...args);

@@ -1,6 +1,6 @@
 /**
- * Five hosts, all connected to all. A workload on the first one sends a stream to a group, and one
- * on the third one listens for a while.
+ * Tests multicast forwarding in a full mesh of five hosts. A workload on the first host streams to
+ * a group, and a workload on the third joins it temporarily.
  *
  *   w1 ── [h1] ─┐
  *   …           ├── switch
@@ -17,11 +17,11 @@ import { holdFor, underLoad, waitFor } from '../../support/wait.js';
 
 const PORT = 5001;
 const PAYLOAD_BYTES = 1_300;
-/** 50 Mbit/s */
+/** Datagrams per second, which gives 50 Mbit/s. */
 const PER_SECOND = 4_800;
-/** Of 1 % of the stream, in a second. */
+/** Bytes per second below which a host counts as idle: 1% of the stream. */
 const QUIET_BYTES = (PAYLOAD_BYTES * PER_SECOND) / 100;
-/** A host gets everything in its first 15 s. */
+/** Hosts receive all multicast groups for their first 15 s. */
 const SETTLED_MS = 20_000;
 const LISTENING_MS = 4_000;
 
@@ -30,7 +30,7 @@ const receivedBytes = async (host: Host): Promise<number> => {
   return Number((await host.lab.exec(host.netns, ['cat', file])).stdout);
 };
 
-/** What each host receives in a second. */
+/** Measures each host's underlay receive rate in bytes per second. */
 async function rates(hosts: readonly Host[]): Promise<number[]> {
   const before = await Promise.all(hosts.map(receivedBytes));
   const startedMs = performance.now();
@@ -40,7 +40,7 @@ async function rates(hosts: readonly Host[]): Promise<number[]> {
   return after.map((bytes, i) => (bytes - (before[i] as number)) / seconds);
 }
 
-async function follow(group: string, workloads: readonly Workload[]): Promise<string> {
+async function measureJoinAndLeave(group: string, workloads: readonly Workload[]): Promise<string> {
   const hosts = workloads.map(({ host }) => host);
   const [sender, , listener] = workloads as [Workload, Workload, Workload];
   const stream = sender.agent('stream', group, `${PORT}`, `${PAYLOAD_BYTES}`, `${PER_SECOND}`);
@@ -67,45 +67,53 @@ async function follow(group: string, workloads: readonly Workload[]): Promise<st
   return `${group}: first after ${Math.round(firstMs)} ms, ${rate} Mbit/s, ended in ${Math.round(endedMs)} ms`;
 }
 
-e2eOnBothPaths('a stream goes only to hosts that listen', [], async (lab, t) => {
-  const { hosts } = switchedHosts(lab, 5);
-  await startMesh(hosts, { password: PASSWORD });
-  const workloads = await attachOneEach(hosts);
-  t.diagnostic(await follow('239.1.2.3', workloads));
-  t.diagnostic(await follow('ff15::42', workloads));
-  // What needs no report still goes everywhere.
-  const [sender, ...others] = workloads as [Workload, ...Workload[]];
-  const collecting = await Promise.all(
-    others.map((one) => one.collect(5353, { group: '224.0.0.251', count: 3 })),
-  );
-  await sender.agentResult(120_000, 'scatter', '224.0.0.251', '5353', '3', 'w1');
-  const collected = await Promise.all(collecting.map((result) => result()));
-  for (const payloads of collected) assert.equal(Object.keys(payloads).length, 3);
-});
+e2eOnBothPaths(
+  'a multicast stream is sent only to hosts with group members',
+  [],
+  async (lab, t) => {
+    const { hosts } = switchedHosts(lab, 5);
+    await startMesh(hosts, { password: PASSWORD });
+    const workloads = await attachOneEach(hosts);
+    t.diagnostic(await measureJoinAndLeave('239.1.2.3', workloads));
+    t.diagnostic(await measureJoinAndLeave('ff15::42', workloads));
+    // Link-local groups need no membership report, and are still flooded.
+    const [sender, ...others] = workloads as [Workload, ...Workload[]];
+    const collecting = await Promise.all(
+      others.map((one) => one.collect(5353, { group: '224.0.0.251', count: 3 })),
+    );
+    await sender.agentResult(120_000, 'scatter', '224.0.0.251', '5353', '3', 'w1');
+    const collected = await Promise.all(collecting.map((result) => result()));
+    for (const payloads of collected) assert.equal(Object.keys(payloads).length, 3);
+  },
+);
 
-/** Of the routers' time: longer than they remember a listener that doesn't answer them. */
+/** Test duration in router time, which exceeds the membership timeout. */
 const MINUTES = 6;
 const RATE = 10;
 
-e2e('a workload and a host that only listen keep their streams for minutes', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 2);
-  await startMesh(hosts, { password: PASSWORD, env: fasterClock(RATE) });
-  const [sender, listener] = (await attachOneEach(hosts)) as [Workload, Workload];
-  const [, host] = hosts as [Host, Host];
-  await host.weaveOk('expose', '10.40.1.2/16');
-  lab.ip(host.netns, ['route add 224.0.0.0/4 dev weave']);
-  const groups = ['239.1.2.3', '239.1.2.4'] as const;
-  const streams = groups.map((group) => sender.agent('stream', group, `${PORT}`, '100', '50'));
-  // Until then hosts get every group.
-  await holdFor(2_000);
-  const forMs = `${(MINUTES * 60_000) / RATE}`;
-  const heard = await Promise.all([
-    listener.agentResult<Listened>(120_000, 'listen', groups[0], `${PORT}`, forMs),
-    agentIn<Listened>(host.netns, 120_000, 'listen', groups[1], `${PORT}`, forMs),
-  ]);
-  for (const stream of streams) stream.kill('SIGKILL');
-  for (const { datagrams, longestSilenceMs } of heard) {
-    assert.ok(datagrams > 0);
-    assert.ok(longestSilenceMs < underLoad(1_000), `${longestSilenceMs} ms of silence`);
-  }
-});
+e2e(
+  'receive-only multicast listeners keep their streams beyond the membership timeout',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2);
+    await startMesh(hosts, { password: PASSWORD, env: fasterClock(RATE) });
+    const [sender, listener] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [, host] = hosts as [Host, Host];
+    await host.weaveOk('expose', '10.40.1.2/16');
+    lab.ip(host.netns, ['route add 224.0.0.0/4 dev weave']);
+    const groups = ['239.1.2.3', '239.1.2.4'] as const;
+    const streams = groups.map((group) => sender.agent('stream', group, `${PORT}`, '100', '50'));
+    // Wait out the startup period, during which hosts receive all groups.
+    await holdFor(2_000);
+    const forMs = `${(MINUTES * 60_000) / RATE}`;
+    const heard = await Promise.all([
+      listener.agentResult<Listened>(120_000, 'listen', groups[0], `${PORT}`, forMs),
+      agentIn<Listened>(host.netns, 120_000, 'listen', groups[1], `${PORT}`, forMs),
+    ]);
+    for (const stream of streams) stream.kill('SIGKILL');
+    for (const { datagrams, longestSilenceMs } of heard) {
+      assert.ok(datagrams > 0);
+      assert.ok(longestSilenceMs < underLoad(1_000), `${longestSilenceMs} ms of silence`);
+    }
+  },
+);

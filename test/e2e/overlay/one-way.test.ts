@@ -1,7 +1,8 @@
 /**
- * A firewall that lets UDP out but not in: no end may claim a connection that carries nothing.
+ * Tests a firewall that allows outbound but not inbound UDP. Neither peer may report the connection
+ * as established.
  *
- *   [h1] ── switch ── [h2]        h2 drops UDP that arrives, from the start or later on
+ *   [h1] ── switch ── [h2]        h2 drops inbound UDP, either from the start or later
  */
 import assert from 'node:assert/strict';
 import { attachOneEach, e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
@@ -12,10 +13,10 @@ import type { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
 const HOOK = 'type filter hook input priority 0; policy accept;';
-/** An end that hears nothing asks for heartbeats after 12 s and gives up after 20 s. */
+/** A peer that receives nothing requests heartbeats after 12 s, and times out after 20 s. */
 const NOTICE_DEADLINE_MS = 30_000;
 
-/** @param from only what this host sends; default: all. */
+/** Drops inbound mesh UDP on the host, either from one peer or from all. */
 function denyUdp(host: Host, from?: Host): void {
   const source = from === undefined ? '' : `${nftMatch('saddr', from.address)} `;
   host.lab.nft(
@@ -37,7 +38,7 @@ async function waitPending(host: Host, reason: RegExp): Promise<void> {
   );
 }
 
-/** Both know the cause, whoever called the other. */
+/** Waits until both hosts report the cause, regardless of which one dialled. */
 async function waitBothPending(h1: Host, h2: Host): Promise<void> {
   await waitPending(
     h2,
@@ -51,7 +52,7 @@ async function waitBothPending(h1: Host, h2: Host): Promise<void> {
   );
 }
 
-e2e('a connection that carries data one way only is pending, with the reason', [], async (lab) => {
+e2e('a connection with one-way UDP is shown as pending, with the reason', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
   denyUdp(h2);
@@ -71,13 +72,17 @@ e2e('a connection that carries data one way only is pending, with the reason', [
   await waitFor('answer after the interruption', 5_000, () => w1.reaches(w2.address));
 });
 
-e2e('one-way UDP is worked around by a third host', [], async (lab) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, h2] = hosts;
-  await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload, Workload];
-  await waitFor('answer', 5_000, () => w1.reaches(w2.address));
-  denyUdp(h2, h1);
-  assert.equal(await w1.reaches(w2.address), false);
-  await waitFor('answer by way of h3', NOTICE_DEADLINE_MS, () => w1.reaches(w2.address));
-});
+e2e(
+  'traffic is relayed through a third host when UDP works in only one direction',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { password: PASSWORD });
+    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload, Workload];
+    await waitFor('answer', 5_000, () => w1.reaches(w2.address));
+    denyUdp(h2, h1);
+    assert.equal(await w1.reaches(w2.address), false);
+    await waitFor('answer by way of h3', NOTICE_DEADLINE_MS, () => w1.reaches(w2.address));
+  },
+);

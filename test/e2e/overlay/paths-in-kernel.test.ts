@@ -1,5 +1,7 @@
-/** The same as paths.test.ts where the kernel forwards the frames. */
+/** Runs the scenarios of paths.test.ts with kernel forwarding. */
 import { BROKEN_PATHS, prepareHosts } from '../../support/broken-paths.js';
 import { e2eOnOneStage } from '../../support/e2e.js';
 
-e2eOnOneStage('a path breaks', prepareHosts, BROKEN_PATHS, { isInKernel: true });
+e2eOnOneStage('traffic fails over when a path breaks', prepareHosts, BROKEN_PATHS, {
+  isInKernel: true,
+});

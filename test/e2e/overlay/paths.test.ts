@@ -1,5 +1,7 @@
-/** Each path that breaks is left within two seconds: see support/broken-paths.ts. */
+/**
+ * Tests that traffic fails over within two seconds when a path breaks. See support/broken-paths.ts.
+ */
 import { BROKEN_PATHS, prepareHosts } from '../../support/broken-paths.js';
 import { e2eOnOneStage } from '../../support/e2e.js';
 
-e2eOnOneStage('a path breaks', prepareHosts, BROKEN_PATHS);
+e2eOnOneStage('traffic fails over when a path breaks', prepareHosts, BROKEN_PATHS);

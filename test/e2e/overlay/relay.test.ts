@@ -1,8 +1,8 @@
 /**
- * Traffic finds its way around: through a peer in the middle, and through address translation.
+ * Tests traffic through a relay peer and through NAT.
  *
  *   w1 ── [h1] ── [h2] ── [h3] ── w3            h1 and h3 have no path to each other
- *   w1 ── [h1] ── gateway (translates) ── [h2] ── w2
+ *   w1 ── [h1] ── gateway (NAT) ── [h2] ── w2
  */
 import assert from 'node:assert/strict';
 import { attachOneEach, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
@@ -22,37 +22,41 @@ async function transfer(from: Workload, to: Workload, port: string, bytes: numbe
   assert.deepEqual((await receiving).sha256, sent.sha256);
 }
 
-e2eOnBothPaths('a chain carries traffic both ways through the middle', [], async (lab) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, h2, h3] = hosts;
-  h1.block(h3);
-  h3.block(h1);
-  await h2.startRouter({ password: PASSWORD });
-  await h1.startRouter({ password: PASSWORD, peers: [h2.address] });
-  await h3.startRouter({ password: PASSWORD, peers: [h2.address] });
-  await h1.waitEstablished(h2);
-  await h3.waitEstablished(h2);
-  const [w1, w2, w3] = (await attachOneEach(hosts)) as [Workload, Workload, Workload];
-  await waitFor('answer through the middle', 20_000, () => w1.reaches(w3.address));
-  for (const [from, to] of [[w1, w3] as const, [w3, w1] as const, [w2, w3] as const]) {
-    const pinged = await from.ping(to.address, { count: 10 });
-    assert.equal(pinged.received, 10, pinged.output);
-    assert.doesNotMatch(pinged.output, /DUP/);
-  }
-  await transfer(w1, w3, '5001', STREAM_BYTES);
-  await transfer(w3, w1, '5002', STREAM_BYTES);
-  const direct = (await h1.connections()).find((c) => c.Info.includes(h3.name));
-  assert.notEqual(direct?.State, 'established', 'h1 and h3 have no connection of their own');
-});
+e2eOnBothPaths(
+  'two hosts with no direct path exchange traffic through a relay',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2, h3] = hosts;
+    h1.block(h3);
+    h3.block(h1);
+    await h2.startRouter({ password: PASSWORD });
+    await h1.startRouter({ password: PASSWORD, peers: [h2.address] });
+    await h3.startRouter({ password: PASSWORD, peers: [h2.address] });
+    await h1.waitEstablished(h2);
+    await h3.waitEstablished(h2);
+    const [w1, w2, w3] = (await attachOneEach(hosts)) as [Workload, Workload, Workload];
+    await waitFor('answer through the middle', 20_000, () => w1.reaches(w3.address));
+    for (const [from, to] of [[w1, w3] as const, [w3, w1] as const, [w2, w3] as const]) {
+      const pinged = await from.ping(to.address, { count: 10 });
+      assert.equal(pinged.received, 10, pinged.output);
+      assert.doesNotMatch(pinged.output, /DUP/);
+    }
+    await transfer(w1, w3, '5001', STREAM_BYTES);
+    await transfer(w3, w1, '5002', STREAM_BYTES);
+    const direct = (await h1.connections()).find((c) => c.Info.includes(h3.name));
+    assert.notEqual(direct?.State, 'established', 'h1 and h3 have no connection of their own');
+  },
+);
 
-e2eOnBothPaths('a host behind address translation takes part', [], async (lab) => {
+e2eOnBothPaths('a host behind NAT can send and receive overlay traffic', [], async (lab) => {
   const { hosts } = routedHosts(lab, { masquerade: true });
   const [h1, h2] = hosts;
   await h2.startRouter({ password: PASSWORD });
   await h1.startRouter({ password: PASSWORD, peers: [h2.address] });
   await h1.waitEstablished(h2);
   const inbound = await h2.waitEstablished(h1);
-  // Seen from outside, h1 has the gateway's address and a port that is not its own.
+  // h2 sees the gateway's address and a translated port.
   const [gateway] = underlayAddresses(254, usualUnderlay(), FAR);
   assert.match(inbound.Address, new RegExp(`^\\[?${gateway}\\]?:4\\d{4}$`));
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];

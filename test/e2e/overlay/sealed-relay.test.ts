@@ -1,7 +1,8 @@
 /**
- * A host can't read the frames that it relays between two others, if those have keys.
+ * Tests that a relay cannot read traffic between two hosts that use end-to-end encryption.
  *
  *   w1 ── [h1] ── [h2: tcpdump] ── [h3] ── w3            h1 and h3 have no path to each other
+ *
  *
  * @tools tcpdump
  */
@@ -30,13 +31,17 @@ async function capture(lab: Lab, lastArgs: readonly string[], verdict: string): 
   return await countMarkers(h2, w1, w3);
 }
 
-e2e('a relay finds nothing of what two hosts with keys exchange', ['tcpdump'], async (lab) => {
+e2e('a relay cannot read traffic that is encrypted end to end', ['tcpdump'], async (lab) => {
   assert.equal(await capture(lab, [], 'relayed by host2, encrypted end to end to host3'), 0);
 });
 
-e2e('it finds all of it if one end has no key, like Weave Net 2', ['tcpdump'], async (lab) => {
-  const old = ['--max-protocol-version', '2'];
-  const count = await capture(lab, old, 'relayed by host2, which can read the traffic');
-  // In each question and answer, as it comes to the relay and as it leaves.
-  assert.ok(count > 2 * PINGS, `found ${count} times`);
-});
+e2e(
+  'a relay can read traffic if one endpoint uses the Weave Net 2 protocol',
+  ['tcpdump'],
+  async (lab) => {
+    const old = ['--max-protocol-version', '2'];
+    const count = await capture(lab, old, 'relayed by host2, which can read the traffic');
+    // The marker appears in each request and reply, both entering and leaving the relay.
+    assert.ok(count > 2 * PINGS, `found ${count} times`);
+  },
+);

@@ -1,8 +1,4 @@
-/**
- * The short form of `npm run soak`; see bench/soak.ts.
- *
- * @tools iperf3
- */
+/** Runs a short version of `npm run soak`. See bench/soak.ts. */
 import assert from 'node:assert/strict';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
@@ -13,7 +9,7 @@ import { searchSize } from '../../support/thoroughness.js';
 
 const SOAK = join(dirname(fileURLToPath(import.meta.url)), '../../../bench/soak.js');
 
-test('mixed load leaves memory, descriptors and rings as they should be', async (t) => {
+test('a short soak test under mixed load finds no leaks or inconsistent IPAM rings', async (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;
   if (!['nft', 'iperf3'].every((tool) => requireTool(t, tool))) return;
   const argv = [process.execPath, SOAK, '--minutes', `${searchSize(0.3, 1)}`];

@@ -1,7 +1,8 @@
 /**
- * Two hosts with a password carry every kind of traffic.
+ * Tests each kind of traffic between two hosts.
  *
  *   w1 10.40.0.1 ── [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── 10.40.0.2 w2
+ *
  *
  * @tools socat tcpdump
  */
@@ -25,19 +26,25 @@ async function twoWorkloads(lab: Lab): Promise<[Workload, Workload]> {
 }
 
 e2eOnBothPaths(
-  'ping, ping6, multicast, VLAN tags and a long TCP stream',
+  'the overlay carries IPv4, IPv6, multicast, VLAN-tagged and bulk TCP traffic',
   ['tcpdump', 'socat'],
   async (lab, t) => {
     const [w1, w2] = await twoWorkloads(lab);
     const connection = (await w1.host.connections())[0];
     assert.equal(connection?.Attrs?.encrypted === true, !lab.kernelForwards);
     assert.equal(connection?.Attrs?.name, lab.kernelForwards ? 'fastdp' : 'sleeve');
-    await t.test('ping both ways', () => pingBothWays(w1, w2));
-    await t.test('ping over IPv6, also with packets that fill the overlay', () => ping6(w1, w2));
-    await t.test('UDP multicast arrives', () => multicast(w1, w2));
-    await t.test('UDP sent in groups arrives, also over IPv6', () => groups(w1, w2));
-    await t.test('a tagged ping is answered with a tag', (inner) => vlanPing(inner, w1, w2));
-    await t.test('a TCP stream arrives with equal SHA-256', () => transfer(w1, w2, STREAM_BYTES));
+    await t.test('ping works in both directions', () => pingBothWays(w1, w2));
+    await t.test('IPv6 ping works with small, MTU-sized and fragmented packets', () =>
+      ping6(w1, w2),
+    );
+    await t.test('UDP multicast is delivered to a group member on another host', () =>
+      multicast(w1, w2),
+    );
+    await t.test('batched UDP datagrams arrive intact over IPv4 and IPv6', () => groups(w1, w2));
+    await t.test('a VLAN-tagged ping receives a tagged reply', (inner) => vlanPing(inner, w1, w2));
+    await t.test('a TCP stream arrives with a matching SHA-256 hash', () =>
+      transfer(w1, w2, STREAM_BYTES),
+    );
     const down = await w2.host.connections();
     assert.equal(down[0]?.State, 'established', 'the connection outlived the load');
   },
@@ -56,7 +63,7 @@ async function ping6(w1: Workload, w2: Workload): Promise<void> {
   lab.ip(w1.netns, ['addr add fd00:40::1/64 dev ethwe nodad']);
   lab.ip(w2.netns, ['addr add fd00:40::2/64 dev ethwe nodad']);
   await waitFor('first answer over IPv6', 10_000, () => w1.reaches('fd00:40::2'));
-  // 40 bytes of IPv6 and 8 of ICMPv6 in front fill 1376 bytes.
+  // The IPv6 and ICMPv6 headers take 48 bytes of the 1376-byte MTU.
   for (const payloadBytes of [56, 1376 - 48, 4000]) {
     const result = await w1.ping('fd00:40::2', { payloadBytes });
     assert.equal(result.received, 3, result.output);

@@ -1,8 +1,9 @@
 /**
- * Each alert of deploy/prometheus/alerts.yaml: a real Prometheus reads real routers, and the fault
- * is made to happen. Only the times that a fault has to last are shortened.
+ * Triggers each alert in deploy/prometheus/alerts.yaml, with a real Prometheus scraping real
+ * routers. Only the rules' `for` durations are shortened.
  *
  *   prometheus in [h1] ── switch ── [h2], [h3]
+ *
  *
  * @tools prometheus
  */
@@ -22,23 +23,28 @@ import { waitFor } from '../../support/wait.js';
 
 const TOOLS = ['prometheus', 'promtool'];
 const DEADLINE_MS = 90_000;
-/** As often as Prometheus looks; each question starts a program. */
+/**
+ * Matches the scrape interval. Polling faster would waste CPU, because each query spawns a process.
+ */
 const INTERVAL_MS = 1_000;
 const RULES = readFileSync(join(projectRoot, 'deploy/prometheus/alerts.yaml'), 'utf8');
 /** Alerts that have fired. */
-const proved: string[] = [];
+const firedAlerts: string[] = [];
 
 type Faults = Readonly<Record<string, () => Promise<unknown>>>;
 
-/** Each makes the fault of the alert happen, and waits for it. */
-async function prove(faults: Faults): Promise<void> {
-  for (const [name, happen] of Object.entries(faults)) {
-    await happen();
-    proved.push(name);
+/**
+ * Runs each function, which must trigger its alert and wait for it, and records the alert as
+ * tested.
+ */
+async function triggerAlerts(faults: Faults): Promise<void> {
+  for (const [name, trigger] of Object.entries(faults)) {
+    await trigger();
+    firedAlerts.push(name);
   }
 }
 
-/** @returns what waits until an alert fires for a target, or until it no longer does. */
+/** Starts Prometheus, and returns helpers that wait for an alert to fire or resolve. */
 async function watch(lab: Lab, netns: string, targets: readonly string[]) {
   const file = (name: string): string => join(lab.folder, name);
   writeFileSync(file('alerts.yaml'), RULES.replace(/for: \d+m/g, 'for: 2s'));
@@ -59,7 +65,7 @@ async function watch(lab: Lab, netns: string, targets: readonly string[]) {
     assert.equal(code, 0, stderr);
     return stdout.trim();
   };
-  /** @param target none: any. */
+  /** Returns the firing alerts with this name. An empty `target` matches any instance. */
   const firing = (name: string, target = '', more = ''): Promise<string> => {
     const instance = target === '' ? '' : `,instance="${target}"`;
     return query(`ALERTS{alertstate="firing",alertname=~"${name}"${instance}${more}}`);
@@ -78,7 +84,7 @@ async function watch(lab: Lab, netns: string, targets: readonly string[]) {
   };
 }
 
-/** As by a firewall that was closed; the port of the metrics stays open. */
+/** Firewall rules that block the mesh ports but leave the metrics port open. */
 const CUT_OFF = `
   table inet cut {
     chain ports { th dport 6783-6784 drop; th sport 6783-6784 drop; }
@@ -90,99 +96,107 @@ const ARGS = ['--metrics-addr', ':6781', '--ipalloc-range', '10.40.0.0/16'];
 const OPTIONS = { password: PASSWORD, args: ARGS };
 const at = (host: Host): string => host.at(6781);
 
-e2e('faults between hosts are reported', TOOLS, async (lab) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, h2, h3] = hosts;
-  await startMesh(hosts, OPTIONS);
-  for (const host of hosts) await allocate(host, 'first');
-  const { firing, fires, ends } = await watch(lab, h1.netns, hosts.map(at));
-  assert.equal(await firing('.+'), '');
-  await prove({
-    WeaveCutOff: async () => {
-      lab.nft(h3.netns, CUT_OFF);
-      await fires('WeaveCutOff', at(h3));
-      assert.equal(await firing('WeaveCutOff', at(h1)), '');
-    },
-    WeaveConnectionsFailing: () => fires('WeaveConnectionsFailing', at(h3)),
-    WeaveRangeLost: async () => {
-      await fires('WeaveRangeLost', at(h3));
-      lab.nft(h3.netns, 'delete table inet cut');
-      // At once, not after the pause between attempts.
-      await h3.weaveOk('connect', h1.address);
-      await ends('WeaveCutOff|WeaveRangeLost');
-    },
-    WeaveLossy: async () => {
-      // Loss is measured where frames flow.
-      const w1 = await Workload.attach(h1, 'w1', '10.2.0.1/24');
-      const w2 = await Workload.attach(h2, 'w2', '10.2.0.2/24');
-      lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });
-      h2.lose(40);
-      await fires('WeaveLossy', at(h1), `,peer="${h2.name}"`);
-      h2.heal();
-    },
-    WeaveConnectionsUnsteady: async () => {
-      for (let count = 0; count < 12; count++) {
-        await h2.stopRouter('SIGKILL');
-        await h2.startRouter({ ...OPTIONS, peers: [h1.address] });
-        await h2.waitEstablished(h1);
-      }
-      await fires('WeaveConnectionsUnsteady', at(h1));
-    },
-  });
-});
+e2e(
+  'Prometheus alerts fire for isolated hosts, packet loss and flapping connections',
+  TOOLS,
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2, h3] = hosts;
+    await startMesh(hosts, OPTIONS);
+    for (const host of hosts) await allocate(host, 'first');
+    const { firing, fires, ends } = await watch(lab, h1.netns, hosts.map(at));
+    assert.equal(await firing('.+'), '');
+    await triggerAlerts({
+      WeaveCutOff: async () => {
+        lab.nft(h3.netns, CUT_OFF);
+        await fires('WeaveCutOff', at(h3));
+        assert.equal(await firing('WeaveCutOff', at(h1)), '');
+      },
+      WeaveConnectionsFailing: () => fires('WeaveConnectionsFailing', at(h3)),
+      WeaveRangeLost: async () => {
+        await fires('WeaveRangeLost', at(h3));
+        lab.nft(h3.netns, 'delete table inet cut');
+        // Reconnect immediately instead of waiting for the backoff.
+        await h3.weaveOk('connect', h1.address);
+        await ends('WeaveCutOff|WeaveRangeLost');
+      },
+      WeaveLossy: async () => {
+        // Loss is measured only on connections that carry traffic.
+        const w1 = await Workload.attach(h1, 'w1', '10.2.0.1/24');
+        const w2 = await Workload.attach(h2, 'w2', '10.2.0.2/24');
+        lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });
+        h2.lose(40);
+        await fires('WeaveLossy', at(h1), `,peer="${h2.name}"`);
+        h2.heal();
+      },
+      WeaveConnectionsUnsteady: async () => {
+        for (let count = 0; count < 12; count++) {
+          await h2.stopRouter('SIGKILL');
+          await h2.startRouter({ ...OPTIONS, peers: [h1.address] });
+          await h2.waitEstablished(h1);
+        }
+        await fires('WeaveConnectionsUnsteady', at(h1));
+      },
+    });
+  },
+);
 
-e2e('faults of addresses, and warnings, are reported', TOOLS, async (lab) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, h2, h3] = hosts;
-  for (const host of [h1, h2]) {
-    await host.startRouter(OPTIONS);
-    await allocate(host, `first-${host.label}`);
-  }
-  await h3.startRouter({ ...OPTIONS, args: [...ARGS, '--ipalloc-init', 'consensus=3'] });
-  const { firing, fires } = await watch(lab, h1.netns, hosts.map(at));
-  assert.equal(await firing('.+'), '');
-  await prove({
-    WeaveNoNewAddresses: async () => {
-      // Alone, it can't divide the range.
-      void allocateLate(h3, 'early');
-      await fires('WeaveNoNewAddresses', at(h3));
-    },
-    WeaveWarning: async () => {
-      // Frames from other hosts would be sent back to them.
-      lab.ip(h1.netns, ['link set vethwe-tap type bridge_slave hairpin on']);
-      await fires('WeaveWarning', at(h1));
-    },
-    WeaveAddressInUseTwice: async () => {
-      // Both were formed apart, and gave the same address.
-      await h2.weaveOk('connect', h1.address);
-      await fires('WeaveAddressInUseTwice', at(h2));
-    },
-  });
-});
+e2e(
+  'Prometheus alerts fire for blocked allocation, duplicate addresses and router warnings',
+  TOOLS,
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2, h3] = hosts;
+    for (const host of [h1, h2]) {
+      await host.startRouter(OPTIONS);
+      await allocate(host, `first-${host.label}`);
+    }
+    await h3.startRouter({ ...OPTIONS, args: [...ARGS, '--ipalloc-init', 'consensus=3'] });
+    const { firing, fires } = await watch(lab, h1.netns, hosts.map(at));
+    assert.equal(await firing('.+'), '');
+    await triggerAlerts({
+      WeaveNoNewAddresses: async () => {
+        // h3 has no quorum, so it cannot initialise the IPAM ring.
+        void allocateLate(h3, 'early');
+        await fires('WeaveNoNewAddresses', at(h3));
+      },
+      WeaveWarning: async () => {
+        // Hairpin mode would reflect frames back to other hosts, so the router warns about it.
+        lab.ip(h1.netns, ['link set vethwe-tap type bridge_slave hairpin on']);
+        await fires('WeaveWarning', at(h1));
+      },
+      WeaveAddressInUseTwice: async () => {
+        // The hosts were started separately, and allocated the same address.
+        await h2.weaveOk('connect', h1.address);
+        await fires('WeaveAddressInUseTwice', at(h2));
+      },
+    });
+  },
+);
 
-e2e('faults of network policies are reported', TOOLS, async (lab) => {
-  const stage = new PolicyRouters(lab, 1);
+e2e('Prometheus alerts fire when network policies are unenforced or stale', TOOLS, async (lab) => {
+  const cluster = new PolicyRouters(lab, 1);
   const target = '127.0.0.1:6781';
-  stage.setApi(false);
-  await stage.startRouter(0);
-  const { firing, fires, ends } = await watch(lab, stage.host(0).netns, [target]);
-  await prove({
+  cluster.setApi(false);
+  await cluster.startRouter(0);
+  const { firing, fires, ends } = await watch(lab, cluster.host(0).netns, [target]);
+  await triggerAlerts({
     WeavePoliciesNotEnforced: async () => {
       await fires('WeavePoliciesNotEnforced', target);
-      stage.setApi(true);
-      await stage.settled();
+      cluster.setApi(true);
+      await cluster.settled();
       await ends('.+', target);
     },
     WeavePoliciesOutdated: async () => {
-      stage.setApi(false);
+      cluster.setApi(false);
       await fires('WeavePoliciesOutdated', target);
       assert.equal(await firing('WeavePoliciesNotEnforced', target), '');
     },
   });
 });
 
-test('no alert is left out', (t) => {
-  if (proved.length === 0) return t.skip('no alert was tried');
+test('every alert in alerts.yaml is triggered by a test', (t) => {
+  if (firedAlerts.length === 0) return t.skip('no alert was tried');
   const all = [...RULES.matchAll(/- alert: (\w+)/g)].map(([, name = '']) => name);
-  assert.deepEqual([...proved].sort(), all.sort());
+  assert.deepEqual([...firedAlerts].sort(), all.sort());
 });

@@ -1,7 +1,7 @@
 /**
- * Workloads and the host itself join and leave by the command line.
+ * Tests the CLI commands that attach workloads, expose the host and show status.
  *
- *   w1 ── [h1] ── switch ── [h2] ── w2          both hosts get an address on the overlay, too
+ *   w1 ── [h1] ── switch ── [h2] ── w2          both hosts are also exposed on the overlay
  */
 import assert from 'node:assert/strict';
 import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
@@ -14,7 +14,7 @@ async function addresses(workload: Workload): Promise<string> {
   return (await workload.exec(['ip', '-o', '-4', 'addr', 'show'])).stdout;
 }
 
-e2e('attach and detach', [], async (lab) => {
+e2e('weave attach and weave detach add and remove individual addresses', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1] = hosts;
   await startMesh(hosts, { password: PASSWORD });
@@ -31,12 +31,12 @@ e2e('attach and detach', [], async (lab) => {
   assert.doesNotMatch(await addresses(w1), /ethwe/);
   const twice = await h1.weave('detach', w1.cidr, w1.netns);
   assert.notEqual(twice.code, 0);
-  // And back again, by the path of the namespace.
+  // Attach again, this time by namespace path.
   await h1.weaveOk('attach', w1.cidr, `/run/netns/${w1.netns}`);
   await waitFor('answer after attaching again', 10_000, () => w1.reaches(w2.address));
 });
 
-e2e('a workload that moves to another host is found there', [], async (lab) => {
+e2e('an address that moves to another host becomes reachable there', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
   await startMesh(hosts, { password: PASSWORD });
@@ -48,7 +48,7 @@ e2e('a workload that moves to another host is found there', [], async (lab) => {
   await waitFor('answer at the new place', 10_000, () => w1.reaches(w2.address));
 });
 
-e2e('expose and hide, on a host without IPv6', ['unshare'], async (lab) => {
+e2e('weave expose and weave hide work on a host without IPv6', ['unshare'], async (lab) => {
   const hosts = switchedHosts(lab, 2, {
     kinds: [routerWithoutIpv6],
     underlay: '4',
@@ -67,7 +67,7 @@ e2e('expose and hide, on a host without IPv6', ['unshare'], async (lab) => {
   await waitFor('answer of the exposed host', 5_000, () => w2.reaches('10.40.1.1'));
   await h1.weaveOk('expose', '10.40.1.1/16');
   assert.match(await h1.weaveOk('ps', 'weave:expose'), /10\.40\.1\.1\/16/);
-  // Exposed addresses stay with the bridge over a restart of the router.
+  // Exposed addresses persist across a router restart.
   await h1.stopRouter();
   await h1.startRouter({ password: PASSWORD, peers: [h2.address] });
   await h1.waitEstablished(h2);
@@ -78,7 +78,7 @@ e2e('expose and hide, on a host without IPv6', ['unshare'], async (lab) => {
   assert.equal(again.code, 0, 'hiding twice is no error');
 });
 
-e2e('every status command and its JSON form answer', [], async (lab) => {
+e2e('the status commands describe the connection and support JSON output', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
   await startMesh(hosts, { password: PASSWORD });

@@ -1,5 +1,5 @@
 /**
- * The daemon as its environment, its options and signals shape it.
+ * Tests how the router responds to environment variables, options and signals.
  *
  *   w1, w2 ── [h1] ── switch
  */
@@ -13,22 +13,26 @@ import { waitFor } from '../../support/wait.js';
 
 const logOf = (host: Host): string => readFileSync(host.router?.logPath ?? '', 'utf8');
 
-e2e('variables and --host move the listeners and set the MTU', ['ss'], async (lab) => {
-  const [host] = switchedHosts(lab, 1).hosts as [Host];
-  await host.startRouter({
-    args: ['--host', host.address],
-    env: { WEAVE_PORT: '9000', WEAVE_MTU: '1300', WEAVE_METRICS_ADDR: '127.0.0.1:9009' },
-  });
-  const { stdout } = await lab.exec(host.netns, ['ss', '-Hlntu']);
-  const listeners = stdout.split('\n').filter((line) => /:(9000|6783)\b/.test(line));
-  assert.ok(listeners.length >= 2, stdout);
-  for (const line of listeners) assert.ok(line.includes(host.at(9000)), line);
-  assert.match(stdout, /127\.0\.0\.1:9009/);
-  const links = await lab.exec(host.netns, ['ip', 'link', 'show', 'weave']);
-  assert.match(links.stdout, /mtu 1300/);
-});
+e2e(
+  'environment variables and --host set the listen addresses and the MTU',
+  ['ss'],
+  async (lab) => {
+    const [host] = switchedHosts(lab, 1).hosts as [Host];
+    await host.startRouter({
+      args: ['--host', host.address],
+      env: { WEAVE_PORT: '9000', WEAVE_MTU: '1300', WEAVE_METRICS_ADDR: '127.0.0.1:9009' },
+    });
+    const { stdout } = await lab.exec(host.netns, ['ss', '-Hlntu']);
+    const listeners = stdout.split('\n').filter((line) => /:(9000|6783)\b/.test(line));
+    assert.ok(listeners.length >= 2, stdout);
+    for (const line of listeners) assert.ok(line.includes(host.at(9000)), line);
+    assert.match(stdout, /127\.0\.0\.1:9009/);
+    const links = await lab.exec(host.netns, ['ip', 'link', 'show', 'weave']);
+    assert.match(links.stdout, /mtu 1300/);
+  },
+);
 
-e2e('without --mtu a bridge that is there keeps its MTU', [], async (lab) => {
+e2e('an existing bridge keeps its MTU when --mtu is not given', [], async (lab) => {
   const [host] = switchedHosts(lab, 1).hosts as [Host];
   await host.startRouter({ args: ['--mtu', '1234'] });
   await host.stopRouter();
@@ -37,21 +41,25 @@ e2e('without --mtu a bridge that is there keeps its MTU', [], async (lab) => {
   assert.match(links.stdout, /mtu 1234/);
 });
 
-e2e('the first line of the log has the options, and SIGQUIT adds the state', [], async (lab) => {
-  const [host] = switchedHosts(lab, 1).hosts as [Host];
-  await host.startRouter({
-    args: ['--log-level=debug', '--password=a-secret-4711', '--pkt-debug'],
-  });
-  const [first = ''] = logOf(host).split('\n');
-  assert.match(first, /options=".*log-level=debug password=<redacted>/);
-  assert.doesNotMatch(logOf(host), /a-secret-4711/);
-  assert.match(logOf(host), /^WARN.* --pkt-debug: the option has no effect/m);
-  host.router?.kill('SIGQUIT');
-  await waitFor('the dump', 5_000, async () => /process state .*stack=/.test(logOf(host)));
-  assert.match(await host.weaveOk('status'), /Service: router/);
-});
+e2e(
+  'the router logs its options with the password redacted, and dumps its state on SIGQUIT',
+  [],
+  async (lab) => {
+    const [host] = switchedHosts(lab, 1).hosts as [Host];
+    await host.startRouter({
+      args: ['--log-level=debug', '--password=a-secret-4711', '--pkt-debug'],
+    });
+    const [first = ''] = logOf(host).split('\n');
+    assert.match(first, /options=".*log-level=debug password=<redacted>/);
+    assert.doesNotMatch(logOf(host), /a-secret-4711/);
+    assert.match(logOf(host), /^WARN.* --pkt-debug: the option has no effect/m);
+    host.router?.kill('SIGQUIT');
+    await waitFor('the dump', 5_000, async () => /process state .*stack=/.test(logOf(host)));
+    assert.match(await host.weaveOk('status'), /Service: router/);
+  },
+);
 
-e2e('networks on one bridge are apart from each other', [], async (lab) => {
+e2e('workloads in different subnets on one bridge cannot reach each other', [], async (lab) => {
   const [host] = switchedHosts(lab, 1).hosts as [Host];
   await host.startRouter();
   const w1 = await Workload.attach(host, 'w1', '10.40.0.1/24');

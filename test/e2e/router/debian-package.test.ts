@@ -48,7 +48,7 @@ for (const [architecture, triplet] of [
     // Warnings change between releases of lintian, so they are shown but do not fail the test.
     if (lintian.stdout !== '') t.diagnostic(lintian.stdout);
 
-    // glibc 2.28 is what Node needs. A higher version would lock out RHEL 8.
+    // Node requires glibc 2.28. Requiring a later version would exclude RHEL 8.
     assert.match(
       await runOk(['dpkg-deb', '--field', deb, 'Depends']),
       /^libc6 \(>= 2\.28\), libgcc-s1 \(>= [\d.]+\), libstdc\+\+6 \(>= \d+\), iproute2, nftables$/m,
@@ -59,7 +59,7 @@ for (const [architecture, triplet] of [
       assert.match(requirements, /^libc\.so\.6\(GLIBC_2\.28\)\(64bit\)$/m);
     }
 
-    // lintian recognizes only ELF files, so binaries for macOS and Windows are found by name.
+    // lintian recognises only ELF files, so check for macOS and Windows binaries by name.
     const contents = await runOk(['dpkg-deb', '--contents', deb]);
     assert.deepEqual(contents.match(/[^/]+\/[^/\n]+\.(node|bare|dll|dylib)$/gm)?.sort(), [
       `linux-${architecture}/sodium-native.node`,

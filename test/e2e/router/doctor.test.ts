@@ -1,7 +1,8 @@
 /**
- * Faults that users make, planted one after another, and what `weave doctor` says about each.
+ * Introduces common misconfigurations, and checks what `weave doctor` reports for each.
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
+ *
  *
  * @tools dig iptables ufw
  */
@@ -18,8 +19,8 @@ import { digShort } from '../../support/traffic/dns-client.js';
 import { waitFor } from '../../support/wait.js';
 
 const DEADLINE_MS = 60_000;
-/** Each look starts a program, which takes the processor from the routers. */
-const LOOK_INTERVAL_MS = 1_000;
+/** Poll slowly, because each run of `weave doctor` takes CPU time from the routers. */
+const POLL_INTERVAL_MS = 1_000;
 
 async function expectFault(host: Host, text: RegExp, fix: RegExp): Promise<void> {
   const isNamed = async (): Promise<boolean> => {
@@ -29,10 +30,10 @@ async function expectFault(host: Host, text: RegExp, fix: RegExp): Promise<void>
     if (problems.some((one) => text.test(one.text) && fix.test(one.fix ?? one.text))) return true;
     throw new Error(JSON.stringify(problems));
   };
-  await waitFor(`doctor's word on ${text}`, DEADLINE_MS, isNamed, LOOK_INTERVAL_MS);
+  await waitFor(`doctor's word on ${text}`, DEADLINE_MS, isNamed, POLL_INTERVAL_MS);
 }
 
-/** Two routers whose options do not fit, seen by the one that calls. */
+/** Pairs of incompatible router options, with the finding and fix expected on the dialling host. */
 const MISMATCHES: readonly (readonly [
   first: RouterOptions,
   second: RouterOptions,
@@ -53,7 +54,7 @@ const MISMATCHES: readonly (readonly [
   ],
 ];
 
-e2e('options that do not fit are named', [], async (lab) => {
+e2e('weave doctor reports mismatched passwords, ciphers and protocol versions', [], async (lab) => {
   const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
   for (const [first, second, text, fix] of MISMATCHES) {
     await h1.startRouter(first);
@@ -63,7 +64,7 @@ e2e('options that do not fit are named', [], async (lab) => {
   }
 });
 
-e2e('networks that work badly, and a port that is taken, are named', [], async (lab) => {
+e2e('weave doctor reports a port conflict, a small path MTU and packet loss', [], async (lab) => {
   const { hosts, switchNetns } = switchedHosts(lab, 2);
   const [h1, h2] = hosts as [Host, Host];
   const script = "require('node:net').createServer().listen(6783)";
@@ -81,154 +82,181 @@ e2e('networks that work badly, and a port that is taken, are named', [], async (
     new RegExp(`larger than the path MTU of ${mtu}.* now 1376`),
     new RegExp(`^ip link set weave mtu ${mtu}`),
   );
-  // What it says repairs it, and the router leaves it so.
+  // The suggested command fixes the problem, and the router does not revert it.
   lab.ip(h2.netns, [`link set weave mtu ${mtu}`]);
   const repaired = await h2.weave('doctor');
   assert.doesNotMatch(repaired.stdout, /larger than the path MTU/);
-  // Loss is measured where frames flow.
+  // Loss is measured only on connections that carry traffic.
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
   lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });
   h1.lose(30);
   await expectFault(h2, /% packet loss/, new RegExp(`weave ping ${h1.address} --sweep`));
 });
 
-/** Each on a host of its own, as it takes a while until a silent path counts as a fault. */
-const REFUSING = [
+/**
+ * Firewall rules to diagnose. Each gets its own host, so that the slow timeouts run in parallel.
+ */
+const BLOCKING_RULES = [
   ['input', 'tcp sport 6783 drop', 'replies from TCP port 6783 of H1'],
   ['input', 'udp dport 6783 drop', 'incoming UDP from H1 to port 6783'],
   ['output', 'udp dport 6783 drop', 'outgoing UDP to port 6783 of H1'],
 ] as const;
 
-e2e('faults of hosts and of the network between them are named', [], async (lab) => {
-  const [h1, h2, ...others] = switchedHosts(lab, 4).hosts as [Host, Host, ...Host[]];
-  const options = { args: ['--no-discovery'], peers: [h1.address] };
-  await expectFault(h2, /no router is running on this host/, /weave launch/);
-  await h2.startRouter({ ...options, peers: [h1.address, 'no-such-host.invalid'] });
-  await expectFault(h2, /no router is running there/, /weave launch/);
-  await expectFault(h2, /the hostname does not resolve/, /weave forget/);
-  const peer = await h2.weave('doctor', h1.address);
-  assert.match(peer.stdout, /no router is running there/);
-  const run = async (host: Host, ...argv: string[]): Promise<void> => {
-    const { code, stderr } = await lab.exec(host.netns, argv);
-    assert.equal(code, 0, stderr);
-  };
-  const metrics = async (host: Host): Promise<string> => (await host.api('GET', '/metrics')).body;
-  // Once h1 had met it, h1 would call: that way is open, so there would be no fault.
-  await h2.stopRouter();
-  await h1.startRouter();
-  const refusing = [h2, ...others].map(async (host, index) => {
-    const [hook, rule, what] = REFUSING[index] as (typeof REFUSING)[number];
-    const chain = `add chain inet t ${hook} { type filter hook ${hook} priority 0; }`;
-    await run(host, 'nft', `add table inet t; ${chain}; add rule inet t ${hook} ${rule}`);
-    await host.startRouter(options);
-    await expectFault(
-      host,
-      new RegExp(`blocks ${what.replace('H1', h1.address)}: ${rule} \\(inet t ${hook}\\)`),
-      /accept'$/,
+e2e(
+  'weave doctor reports a stopped router, an unresolvable peer and blocking firewall rules',
+  [],
+  async (lab) => {
+    const [h1, h2, ...others] = switchedHosts(lab, 4).hosts as [Host, Host, ...Host[]];
+    const options = { args: ['--no-discovery'], peers: [h1.address] };
+    await expectFault(h2, /no router is running on this host/, /weave launch/);
+    await h2.startRouter({ ...options, peers: [h1.address, 'no-such-host.invalid'] });
+    await expectFault(h2, /no router is running there/, /weave launch/);
+    await expectFault(h2, /the hostname does not resolve/, /weave forget/);
+    const peer = await h2.weave('doctor', h1.address);
+    assert.match(peer.stdout, /no router is running there/);
+    const run = async (host: Host, ...argv: string[]): Promise<void> => {
+      const { code, stderr } = await lab.exec(host.netns, argv);
+      assert.equal(code, 0, stderr);
+    };
+    const metrics = async (host: Host): Promise<string> => (await host.api('GET', '/metrics')).body;
+    // Stop h2 before starting h1. Otherwise h1 would learn of h2 and dial it, bypassing the firewall
+    // rule.
+    await h2.stopRouter();
+    await h1.startRouter();
+    const refusing = [h2, ...others].map(async (host, index) => {
+      const [hook, rule, what] = BLOCKING_RULES[index] as (typeof BLOCKING_RULES)[number];
+      const chain = `add chain inet t ${hook} { type filter hook ${hook} priority 0; }`;
+      await run(host, 'nft', `add table inet t; ${chain}; add rule inet t ${hook} ${rule}`);
+      await host.startRouter(options);
+      await expectFault(
+        host,
+        new RegExp(`blocks ${what.replace('H1', h1.address)}: ${rule} \\(inet t ${hook}\\)`),
+        /accept'$/,
+      );
+      if (rule.startsWith('udp')) assert.match(await metrics(host), /^weave_ready 0$/m);
+      // The suggested command fixes the connection.
+      const { stdout } = await host.weave('doctor');
+      await run(host, 'nft', /-> nft '(.*)'/.exec(stdout)?.[1] ?? stdout);
+      // Reconnect immediately instead of waiting for the backoff.
+      await host.weaveOk('connect', h1.address);
+      await host.waitEstablished(h1, DEADLINE_MS);
+    });
+    await Promise.all(refusing);
+    const healthy = await h1.weave('doctor', h2.address);
+    assert.equal(healthy.code, 0, healthy.stdout);
+    assert.match(await metrics(h2), /^weave_ready 1$/m);
+  },
+);
+
+e2e(
+  'weave doctor reports an iptables rule that blocks replies to workloads',
+  ['iptables-nft'],
+  async (lab) => {
+    // The test's iptables rules are IPv4-only.
+    const [h1] = switchedHosts(lab, 1, { underlay: '4' }).hosts as [Host];
+    const run = async (...argv: string[]): Promise<void> => {
+      const { code, stderr } = await lab.exec(h1.netns, argv);
+      assert.equal(code, 0, stderr);
+    };
+    await run('sysctl', '-qw', 'net.ipv4.ip_forward=1');
+    lab.ip(h1.netns, ['route add default via 198.51.100.9']);
+    // Recreate Docker's chains. The rule added later is the one that Docker's documentation suggests.
+    await run('iptables-nft', '-P', 'FORWARD', 'DROP');
+    await run('iptables-nft', '-N', 'DOCKER-USER');
+    await run('iptables-nft', '-A', 'FORWARD', '-j', 'DOCKER-USER');
+    await h1.startRouter();
+    await h1.weaveOk('expose', '10.2.1.100/24');
+    const problems = async (): Promise<string> => (await h1.weave('doctor')).stdout;
+    assert.doesNotMatch(await problems(), /blocks/);
+    const office = ['!', '-s', '192.0.2.2'];
+    await run('iptables-nft', '-A', 'DOCKER-USER', '-i', 'eth0', ...office, '-j', 'DROP');
+    const found = await problems();
+    assert.match(
+      found,
+      /blocks replies .*ip saddr != 192\.0\.2\.2 .*drop \(ip filter DOCKER-USER\)/,
     );
-    if (rule.startsWith('udp')) assert.match(await metrics(host), /^weave_ready 0$/m);
-    // What it prints repairs the connection.
-    const { stdout } = await host.weave('doctor');
-    await run(host, 'nft', /-> nft '(.*)'/.exec(stdout)?.[1] ?? stdout);
-    // At once, not after the pause between attempts.
-    await host.weaveOk('connect', h1.address);
-    await host.waitEstablished(h1, DEADLINE_MS);
-  });
-  await Promise.all(refusing);
-  const healthy = await h1.weave('doctor', h2.address);
-  assert.equal(healthy.code, 0, healthy.stdout);
-  assert.match(await metrics(h2), /^weave_ready 1$/m);
-});
+    const [, fix = ''] = /-> iptables (-I DOCKER-USER .*)/.exec(found) ?? [];
+    await run('iptables-nft', ...fix.split(' '));
+    assert.doesNotMatch(await problems(), /blocks/);
+  },
+);
 
-e2e('rules that keep workloads from other networks are named', ['iptables-nft'], async (lab) => {
-  // The rules are those of iptables for IPv4.
-  const [h1] = switchedHosts(lab, 1, { underlay: '4' }).hosts as [Host];
-  const run = async (...argv: string[]): Promise<void> => {
-    const { code, stderr } = await lab.exec(h1.netns, argv);
-    assert.equal(code, 0, stderr);
-  };
-  await run('sysctl', '-qw', 'net.ipv4.ip_forward=1');
-  lab.ip(h1.netns, ['route add default via 198.51.100.9']);
-  // As Docker has them, with the rule that its documentation suggests.
-  await run('iptables-nft', '-P', 'FORWARD', 'DROP');
-  await run('iptables-nft', '-N', 'DOCKER-USER');
-  await run('iptables-nft', '-A', 'FORWARD', '-j', 'DOCKER-USER');
-  await h1.startRouter();
-  await h1.weaveOk('expose', '10.2.1.100/24');
-  const problems = async (): Promise<string> => (await h1.weave('doctor')).stdout;
-  assert.doesNotMatch(await problems(), /blocks/);
-  const office = ['!', '-s', '192.0.2.2'];
-  await run('iptables-nft', '-A', 'DOCKER-USER', '-i', 'eth0', ...office, '-j', 'DROP');
-  const found = await problems();
-  assert.match(found, /blocks replies .*ip saddr != 192\.0\.2\.2 .*drop \(ip filter DOCKER-USER\)/);
-  const [, fix = ''] = /-> iptables (-I DOCKER-USER .*)/.exec(found) ?? [];
-  await run('iptables-nft', ...fix.split(' '));
-  assert.doesNotMatch(await problems(), /blocks/);
-});
+e2e(
+  'weave doctor reports a port that ufw blocks from the overlay, and suggests a working fix',
+  ['ufw', 'dig'],
+  async (lab) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    // Use a copy of /etc/ufw, so that ufw does not start at the test machine's next boot.
+    const folder = join(h1.folder, 'ufw');
+    cpSync('/etc/ufw', folder, { recursive: true });
+    const run = async (...argv: string[]): Promise<string> => {
+      const script = 'mount --bind "$0" /etc/ufw && exec "$@"';
+      const all = ['unshare', '-m', 'sh', '-c', script, folder, ...argv];
+      const env = { WEAVE_SOCKET: h1.socketPath };
+      return (await lab.exec(h1.netns, all, { env })).stdout;
+    };
+    const weave = (...words: string[]): Promise<string> => run(process.execPath, WEAVE, ...words);
+    const script = "require('node:http').createServer().listen(8000)";
+    lab.start(h1.netns, [process.execPath, '-e', script], { label: 'server' });
+    await h1.startRouter();
+    await h1.weaveOk('expose', '10.2.1.100/24');
+    const workload = lab.addNetns('w');
+    await h1.weaveOk('attach', '10.2.1.1/24', workload);
+    assert.doesNotMatch(await weave('doctor'), /blocks/);
+    await run('ufw', '--force', 'enable');
+    const closed = /blocks connections from the overlay to TCP port 8000 .*\n +-> (ufw [\w ]+)/;
+    const [, command = ''] = closed.exec(await weave('doctor')) ?? [];
+    assert.match(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), closed);
+    await run(...command.trim().split(' '));
+    // ufw recreates its chains, and the router restores its own rules shortly afterwards.
+    await waitFor('open ways', DEADLINE_MS, async () => !/blocks/.test(await weave('doctor')));
+    assert.doesNotMatch(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), /FAULT/);
+    // The router allows access to its DNS server automatically.
+    await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
+    await waitFor('names', DEADLINE_MS, async () =>
+      (await digShort(lab, workload, '10.2.1.100', 'one.weave.local')).includes('10.1.0.1'),
+    );
+  },
+);
 
-e2e('ufw closes services to the overlay, and is told to open them', ['ufw', 'dig'], async (lab) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  // Its settings are a copy, as it would start at the next boot of this machine otherwise.
-  const folder = join(h1.folder, 'ufw');
-  cpSync('/etc/ufw', folder, { recursive: true });
-  const run = async (...argv: string[]): Promise<string> => {
-    const script = 'mount --bind "$0" /etc/ufw && exec "$@"';
-    const all = ['unshare', '-m', 'sh', '-c', script, folder, ...argv];
-    const env = { WEAVE_SOCKET: h1.socketPath };
-    return (await lab.exec(h1.netns, all, { env })).stdout;
-  };
-  const weave = (...words: string[]): Promise<string> => run(process.execPath, WEAVE, ...words);
-  const script = "require('node:http').createServer().listen(8000)";
-  lab.start(h1.netns, [process.execPath, '-e', script], { label: 'server' });
-  await h1.startRouter();
-  await h1.weaveOk('expose', '10.2.1.100/24');
-  const workload = lab.addNetns('w');
-  await h1.weaveOk('attach', '10.2.1.1/24', workload);
-  assert.doesNotMatch(await weave('doctor'), /blocks/);
-  await run('ufw', '--force', 'enable');
-  const closed = /blocks connections from the overlay to TCP port 8000 .*\n +-> (ufw [\w ]+)/;
-  const [, command = ''] = closed.exec(await weave('doctor')) ?? [];
-  assert.match(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), closed);
-  await run(...command.trim().split(' '));
-  // ufw lays its chains anew, and the router puts its own rules back a moment later.
-  await waitFor('open ways', DEADLINE_MS, async () => !/blocks/.test(await weave('doctor')));
-  assert.doesNotMatch(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), /FAULT/);
-  // The router itself opens the way to its name server.
-  await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');
-  await waitFor('names', DEADLINE_MS, async () =>
-    (await digShort(lab, workload, '10.2.1.100', 'one.weave.local')).includes('10.1.0.1'),
-  );
-});
-
-/** The usual place of the stored state, as no option tells the command line another one. */
+/**
+ * Mounts the state at its default path, because the CLI has no option to read it from elsewhere.
+ */
 const WITH_STATE_IN = 'mkdir -p /var/lib/weave; mount --bind "$0" /var/lib/weave && exec "$@"';
 
-e2e('why the last router ended is known, whatever keeps its log', ['unshare'], async (lab) => {
-  const withState = (host: Host, argv: readonly string[]): string[] => [
-    ...['unshare', '-m', 'sh', '-c', WITH_STATE_IN, host.folder, ...argv],
-  ];
-  const args = ['--db-prefix', '/var/lib/weave/weave'];
-  const kind = {
-    ...ownRouter,
-    argv: (host: Host, options: RouterOptions) => withState(host, ownRouter.argv(host, options)),
-  };
-  const [h1] = switchedHosts(lab, 1, { kinds: [kind] }).hosts as [Host];
-  const problem = async (): Promise<string> => {
-    const { stdout } = await lab.exec(h1.netns, withState(h1, [process.execPath, WEAVE, 'doctor']));
-    return /FAULT +router: (.*)/.exec(stdout)?.[1] ?? stdout;
-  };
-  const missing = 'no router is running on this host';
-  assert.equal(await problem(), missing);
-  await h1.spawnRouter({ args: [...args, '--prot=1'] }).ended;
-  assert.match(await problem(), /the last router exited because: .*--prot/);
-  await h1.spawnRouter({ args: [...args, '--host=192.0.2.77'] }).ended;
-  assert.match(await problem(), /the last router exited because: .*192\.0\.2\.77/);
-  await h1.startRouter({ args });
-  // A second one that is refused says nothing about the first.
-  await lab.start(h1.netns, kind.argv(h1, { args }), { label: 'second' }).ended;
-  await h1.stopRouter('SIGKILL');
-  assert.match(await problem(), /the last router exited because: it was killed/);
-  await h1.startRouter({ args });
-  await h1.stopRouter();
-  assert.equal(await problem(), missing);
-});
+e2e(
+  'weave doctor reports why the last router exited, without needing its log',
+  ['unshare'],
+  async (lab) => {
+    const withState = (host: Host, argv: readonly string[]): string[] => [
+      ...['unshare', '-m', 'sh', '-c', WITH_STATE_IN, host.folder, ...argv],
+    ];
+    const args = ['--db-prefix', '/var/lib/weave/weave'];
+    const kind = {
+      ...ownRouter,
+      argv: (host: Host, options: RouterOptions) => withState(host, ownRouter.argv(host, options)),
+    };
+    const [h1] = switchedHosts(lab, 1, { kinds: [kind] }).hosts as [Host];
+    const problem = async (): Promise<string> => {
+      const { stdout } = await lab.exec(
+        h1.netns,
+        withState(h1, [process.execPath, WEAVE, 'doctor']),
+      );
+      return /FAULT +router: (.*)/.exec(stdout)?.[1] ?? stdout;
+    };
+    const missing = 'no router is running on this host';
+    assert.equal(await problem(), missing);
+    await h1.spawnRouter({ args: [...args, '--prot=1'] }).ended;
+    assert.match(await problem(), /the last router exited because: .*--prot/);
+    await h1.spawnRouter({ args: [...args, '--host=192.0.2.77'] }).ended;
+    assert.match(await problem(), /the last router exited because: .*192\.0\.2\.77/);
+    await h1.startRouter({ args });
+    // A second router that fails to start must not overwrite the first one's exit record.
+    await lab.start(h1.netns, kind.argv(h1, { args }), { label: 'second' }).ended;
+    await h1.stopRouter('SIGKILL');
+    assert.match(await problem(), /the last router exited because: it was killed/);
+    await h1.startRouter({ args });
+    await h1.stopRouter();
+    assert.equal(await problem(), missing);
+  },
+);

@@ -1,6 +1,6 @@
 /**
- * A healthy network has no faults, whatever its form: `weave doctor`, `weave status`, the status
- * page and the metrics that alerts read have nothing to complain about on any host.
+ * Checks for false alarms. In each healthy topology, `weave doctor`, `weave status`, the dashboard
+ * and the alerting metrics must report no problems on any host.
  *
  * @tools conntrack
  */
@@ -19,15 +19,15 @@ import { waitFor } from '../../support/wait.js';
 
 const DEADLINE_MS = 90_000;
 const INTERVAL_MS = 1_000;
-/** Connections that fail are tried again and again: the network is looked at for that long. */
-const CALM_MS = 8_000;
+/** How long to wait before checking again, so that failing connections have time to be retried. */
+const RECHECK_DELAY_MS = 8_000;
 
-/** Makes a network of which all hosts that are returned must be content. */
-type Form = (lab: Lab) => Promise<readonly Host[]>;
+/** Builds a network, and returns the hosts that must report no problems. */
+type Topology = (lab: Lab) => Promise<readonly Host[]>;
 
 const secret = { password: PASSWORD };
 
-async function atHome(lab: Lab, kinds: readonly Translation[], how: string) {
+async function behindNats(lab: Lab, kinds: readonly Translation[], how: string) {
   const { open, homes } = hostsAtHome(lab, kinds);
   await startMesh(open, secret);
   const peers = open.map(({ address }) => address);
@@ -42,11 +42,11 @@ async function atHome(lab: Lab, kinds: readonly Translation[], how: string) {
   return [...open, a, b];
 }
 
-const FORMS: Readonly<Record<string, Form>> = {
+const TOPOLOGIES: Readonly<Record<string, Topology>> = {
   'behind two NATs, connected directly': (lab) =>
-    atHome(lab, ['strict', 'strict'], 'direct through NAT'),
-  'behind two NATs, relayed': (lab) => atHome(lab, ['random', 'random'], 'relayed by'),
-  'two hosts that only a third one reaches': async (lab) => {
+    behindNats(lab, ['strict', 'strict'], 'direct through NAT'),
+  'behind two NATs, relayed': (lab) => behindNats(lab, ['random', 'random'], 'relayed by'),
+  'two hosts connected only through a relay': async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
     const [h1, , h3] = hosts;
     h1.block(h3);
@@ -78,20 +78,20 @@ const FORMS: Readonly<Record<string, Form>> = {
     await startMesh(hosts);
     return hosts;
   },
-  'a host was removed, and its thief calls with an empty disk': async (lab) => {
+  'an attacker dials in with the password of a removed host': async (lab) => {
     const hosts = switchedHosts(lab, 4).hosts as [Host, Host, Host, Host];
     const [h1, h2, stolen, empty] = hosts;
-    // The others call it, too.
+    // Start the host to be removed first, so that the others have it as a target.
     await startMesh([stolen, h1, h2], secret);
     await h1.weaveOk('remove', '--yes', '--keep-new', stolen.nickname);
     await stolen.stopRouter();
-    // It may have another name, too.
+    // The attacker may also connect under a different peer name.
     for (const host of [stolen, empty]) {
       await host.startRouter({ ...secret, peers: [h1.address, h2.address] });
     }
     return [h1, h2];
   },
-  'a host that is alone, and does not forward': async (lab) => {
+  'a single host with IP forwarding disabled': async (lab) => {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
     lab.sysctl(host.netns, 'net/ipv4/ip_forward', '0');
     host.givesGateway = true;
@@ -99,7 +99,7 @@ const FORMS: Readonly<Record<string, Form>> = {
     await host.weaveOk('attach', lab.addNetns('w1'));
     return [host];
   },
-  'a node of Kubernetes with a second network': async (lab) => {
+  'a Kubernetes node in secondary network mode': async (lab) => {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
     const api = KubernetesApi.start({ netns: host.netns });
     lab.onClose(() => api.down());
@@ -113,8 +113,11 @@ const FORMS: Readonly<Record<string, Form>> = {
   },
 };
 
-/** What each of those who look would say; empty: all is well. */
-async function complaintsOf(host: Host): Promise<string> {
+/**
+ * Returns the problems reported by doctor, status, the dashboard and metrics, or an empty string if
+ * there are none.
+ */
+async function reportedProblems(host: Host): Promise<string> {
   const [doctor, status, overview, metrics] = [
     await host.weave('doctor'),
     await host.weaveOk('status'),
@@ -127,7 +130,7 @@ async function complaintsOf(host: Host): Promise<string> {
     status.match(/^ *Warning:.*$/gm)?.join('\n') ?? '',
     overview.summary.level === 'ok' ? '' : overview.summary.text,
     JSON.stringify(overview.problems).slice(1, -1),
-    // What the alerts in deploy/prometheus ask for.
+    // The metrics that the alerts in deploy/prometheus use.
     metrics.match(/^weave_(warnings|faulty_hosts) [^0].*$/gm)?.join('\n'),
     /^weave_ready 1$/m.test(metrics) ? '' : 'not ready',
   ]
@@ -135,18 +138,18 @@ async function complaintsOf(host: Host): Promise<string> {
     .join('\n');
 }
 
-for (const [name, form] of Object.entries(FORMS)) {
-  e2e(`nothing is wrong with hosts: ${name}`, ['conntrack'], async (lab) => {
-    const hosts = await form(lab);
-    const isCalm = async (): Promise<boolean> => {
+for (const [name, build] of Object.entries(TOPOLOGIES)) {
+  e2e(`a healthy network reports no problems: ${name}`, ['conntrack'], async (lab) => {
+    const hosts = await build(lab);
+    const isHealthy = async (): Promise<boolean> => {
       for (const host of hosts) {
-        const text = await complaintsOf(host);
+        const text = await reportedProblems(host);
         if (text !== '') throw new Error(`${host.label}: ${text}`);
       }
       return true;
     };
-    await waitFor('no warnings', DEADLINE_MS, isCalm, INTERVAL_MS);
-    await new Promise((resolve) => setTimeout(resolve, CALM_MS));
-    assert.ok(await isCalm());
+    await waitFor('no warnings', DEADLINE_MS, isHealthy, INTERVAL_MS);
+    await new Promise((resolve) => setTimeout(resolve, RECHECK_DELAY_MS));
+    assert.ok(await isHealthy());
   });
 }

@@ -1,7 +1,9 @@
 /**
- * What a host may refuse without taking itself off the overlay: kernel settings, disk space.
+ * Tests that a host stays on the overlay when sysctls are read-only, or its disk is full or
+ * read-only.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
+ *
  *
  * @tools systemd-analyze
  */
@@ -18,8 +20,8 @@ import { waitFor } from '../../support/wait.js';
 
 const DEADLINE_MS = 20_000;
 
-/** As in a container without privileges of its own over the kernel's settings. */
-const withoutSettings: RouterKind = {
+/** Runs the router with a read-only /proc/sys, as in an unprivileged container. */
+const withReadOnlySysctls: RouterKind = {
   argv: (host, options) => [
     ...['unshare', '-m', '--propagation=slave', 'sh', '-c'],
     'mount --bind /proc/sys /proc/sys && mount -o remount,bind,ro /proc/sys && exec "$@"',
@@ -28,8 +30,8 @@ const withoutSettings: RouterKind = {
   env: ownRouter.env,
 };
 
-e2e('a read-only /proc/sys costs only a warning', ['unshare'], async (lab) => {
-  const kinds = [withoutSettings, ownRouter];
+e2e('the router works with a warning when /proc/sys is read-only', ['unshare'], async (lab) => {
+  const kinds = [withReadOnlySysctls, ownRouter];
   const hosts = switchedHosts(lab, 2, { kinds }).hosts as [Host, Host];
   await startMesh(hosts, { password: PASSWORD });
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
@@ -38,59 +40,63 @@ e2e('a read-only /proc/sys costs only a warning', ['unshare'], async (lab) => {
   assert.match(status, /Warning: failed to set sysctls \(EROFS\): .*base_reachable_time/);
 });
 
-e2e('a full or read-only disk stops new addresses, nothing else', ['mount'], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  const disk = join(h1.folder, 'disk');
-  mkdirSync(disk);
-  runSync(['mount', '-t', 'tmpfs', '-o', 'size=512k', 'tmpfs', disk]);
-  lab.onClose(() => void runSync(['umount', '--lazy', disk]));
-  const range = ['--ipalloc-range', '10.36.0.0/16'];
-  const options = { password: PASSWORD, args: [...range, '--db-prefix', join(disk, 'db')] };
-  await h1.startRouter(options);
-  await h2.startRouter({ password: PASSWORD, args: range, peers: [h1.address] });
-  await h1.waitEstablished(h2);
-  const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
-  await waitFor('first answer', DEADLINE_MS, () => w1.reaches(w2.address));
-
-  const restart = async (): Promise<void> => {
-    await h1.stopRouter();
+e2e(
+  'a full or read-only disk blocks new allocations but not existing traffic',
+  ['mount'],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    const disk = join(h1.folder, 'disk');
+    mkdirSync(disk);
+    runSync(['mount', '-t', 'tmpfs', '-o', 'size=512k', 'tmpfs', disk]);
+    lab.onClose(() => void runSync(['umount', '--lazy', disk]));
+    const range = ['--ipalloc-range', '10.36.0.0/16'];
+    const options = { password: PASSWORD, args: [...range, '--db-prefix', join(disk, 'db')] };
     await h1.startRouter(options);
+    await h2.startRouter({ password: PASSWORD, args: range, peers: [h1.address] });
     await h1.waitEstablished(h2);
-    await waitFor('answer after the restart', DEADLINE_MS, () => w1.reaches(w2.address));
-  };
-  const ballast = join(disk, 'ballast');
-  assert.match((await run(['dd', 'if=/dev/zero', `of=${ballast}`])).stderr, /No space left/);
-  // What is left of the last page of the journal takes some more.
-  await waitFor('a refusal', 2 * DEADLINE_MS, async () => {
-    return (await h1.api('POST', `/ip/c${randomUUID()}`)).status === 503;
-  });
-  const refused = await h1.weave('attach', lab.addNetns('w3'));
-  assert.equal(refused.code, 1);
-  assert.match(
-    refused.stderr,
-    /cannot allocate an address because saving it to disk failed .*ENOSPC/,
-  );
-  const name = await h1.weave('dns-add', '10.36.9.9', '-h', 'nine.weave.local');
-  assert.equal(name.code, 1);
-  assert.match(
-    name.stderr,
-    /nine\.weave\.local was added but could not be saved, .* router restarts: .*ENOSPC/,
-  );
-  await h1.weaveOk('connect', '198.51.100.77');
-  assert.match(
-    await h1.weaveOk('status'),
-    /Warning: .* cannot be saved and will be lost on restart: .*ENOSPC/,
-  );
-  assert.ok(await w1.reaches(w2.address));
-  await restart();
+    const [w1, w2] = [await Workload.join(h1, 'w1'), await Workload.join(h2, 'w2')];
+    await waitFor('first answer', DEADLINE_MS, () => w1.reaches(w2.address));
 
-  rmSync(ballast);
-  await waitFor('an address again', DEADLINE_MS, async () => {
-    return (await h1.api('POST', `/ip/c${randomUUID()}`)).status === 200;
-  });
-  await h1.stopRouter();
-  runSync(['mount', '-o', 'remount,ro', disk]);
-  await restart();
-  const again = await h1.weave('attach', lab.addNetns('w5'));
-  assert.match(again.stderr, /saving it to disk failed .*EROFS/);
-});
+    const restart = async (): Promise<void> => {
+      await h1.stopRouter();
+      await h1.startRouter(options);
+      await h1.waitEstablished(h2);
+      await waitFor('answer after the restart', DEADLINE_MS, () => w1.reaches(w2.address));
+    };
+    const ballast = join(disk, 'ballast');
+    assert.match((await run(['dd', 'if=/dev/zero', `of=${ballast}`])).stderr, /No space left/);
+    // The journal's last page may have room for a few more entries.
+    await waitFor('a refusal', 2 * DEADLINE_MS, async () => {
+      return (await h1.api('POST', `/ip/c${randomUUID()}`)).status === 503;
+    });
+    const refused = await h1.weave('attach', lab.addNetns('w3'));
+    assert.equal(refused.code, 1);
+    assert.match(
+      refused.stderr,
+      /cannot allocate an address because saving it to disk failed .*ENOSPC/,
+    );
+    const name = await h1.weave('dns-add', '10.36.9.9', '-h', 'nine.weave.local');
+    assert.equal(name.code, 1);
+    assert.match(
+      name.stderr,
+      /nine\.weave\.local was added but could not be saved, .* router restarts: .*ENOSPC/,
+    );
+    await h1.weaveOk('connect', '198.51.100.77');
+    assert.match(
+      await h1.weaveOk('status'),
+      /Warning: .* cannot be saved and will be lost on restart: .*ENOSPC/,
+    );
+    assert.ok(await w1.reaches(w2.address));
+    await restart();
+
+    rmSync(ballast);
+    await waitFor('an address again', DEADLINE_MS, async () => {
+      return (await h1.api('POST', `/ip/c${randomUUID()}`)).status === 200;
+    });
+    await h1.stopRouter();
+    runSync(['mount', '-o', 'remount,ro', disk]);
+    await restart();
+    const again = await h1.weave('attach', lab.addNetns('w5'));
+    assert.match(again.stderr, /saving it to disk failed .*EROFS/);
+  },
+);

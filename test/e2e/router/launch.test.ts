@@ -1,15 +1,21 @@
-/** `weave launch` on a host whose settings are a link, or can't be written. */
+/** Tests `weave launch` when the configuration file is a symlink or is read-only. */
 import assert from 'node:assert/strict';
 import { e2e } from '../../support/e2e.js';
 import { WEAVE } from '../../support/lab/host.js';
 import { run } from '../../support/shell.js';
 
-/** Its own first process, network and files: only there does `weave launch` keep settings. */
+/**
+ * Use separate PID, network and mount namespaces, because `weave launch` saves settings only on
+ * what looks like a real host.
+ */
 const HOST = ['unshare', '--net', '--pid', '--mount', '--fork', '--kill-child', '--mount-proc'];
 const ARGS = '--no-dns --docker-api= --plugin=false --proxy=false --no-expose --no-restart';
 
-e2e('weave launch with linked settings, and on a read-only /etc', ['unshare'], async () => {
-  const script = `
+e2e(
+  'weave launch preserves a symlinked configuration file, and warns if it is read-only',
+  ['unshare'],
+  async () => {
+    const script = `
     for folder in /etc /run /var/lib /var/log; do mount -t tmpfs tmpfs $folder; done
     ip link set lo up
     mkdir /etc/weave /var/lib/kept
@@ -25,14 +31,15 @@ e2e('weave launch with linked settings, and on a read-only /etc', ['unshare'], a
     ip -o link show weave
     weave status
     weave stop`;
-  const argv = [...HOST, 'sh', '-c', script];
-  const { code, stdout, stderr } = await run(argv, { timeoutMs: 120_000 });
-  assert.equal(code, 0, stderr);
-  assert.match(stdout, /^port: 7000\n(.*\n)*mtu: 1300 # set by weave launch$/m);
-  assert.match(stderr, /^Warning: not saved for the next start: .*--mtu=1200.*EROFS/m);
-  assert.match(
-    stdout,
-    / weave: .* mtu 1200 [\s\S]*Encryption: enabled/,
-    'the stored password counts',
-  );
-});
+    const argv = [...HOST, 'sh', '-c', script];
+    const { code, stdout, stderr } = await run(argv, { timeoutMs: 120_000 });
+    assert.equal(code, 0, stderr);
+    assert.match(stdout, /^port: 7000\n(.*\n)*mtu: 1300 # set by weave launch$/m);
+    assert.match(stderr, /^Warning: not saved for the next start: .*--mtu=1200.*EROFS/m);
+    assert.match(
+      stdout,
+      / weave: .* mtu 1200 [\s\S]*Encryption: enabled/,
+      'the stored password counts',
+    );
+  },
+);

@@ -1,8 +1,4 @@
-/**
- * The executables of `npm run package`, built anew and used without this machine's Node.
- *
- * @tools aegis binutils cross-compiler qemu-aarch64
- */
+/** Builds the executables with `npm run package`, and runs them without the test machine's Node. */
 import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
 import { arch } from 'node:os';
@@ -23,10 +19,10 @@ const BUILD = join(dirname(fileURLToPath(import.meta.url)), '../../../deploy/pac
 const BUILD_TIMEOUT_MS = 180_000;
 const RANGE = '10.38.0.0/16';
 const ARGS = ['--ipalloc-range', RANGE, '--ipalloc-default-subnet', RANGE];
-/** Nothing of Node's or npm's is found there. */
+/** An environment whose PATH contains neither Node nor npm. */
 const BARE = { PATH: '/usr/sbin:/sbin:/bin' };
 
-// Without a network, waiting does not help.
+// Fail immediately if the npm registry is unreachable.
 process.env['npm_config_fetch_retries'] = '0';
 
 function build(out: string, only: string, architecture = 'all'): Promise<RunResult> {
@@ -35,7 +31,7 @@ function build(out: string, only: string, architecture = 'all'): Promise<RunResu
   return run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
 }
 
-/** Runs programs of arm64 on x64; the libraries are those of Debian's cross compilers. */
+/** Libraries from Debian's cross toolchain, which QEMU needs to run arm64 binaries on x64. */
 const ARM64_LIBRARIES = '/usr/aarch64-linux-gnu';
 const ON_ARM64 = arch() === 'arm64' ? [] : ['qemu-aarch64', '-L', ARM64_LIBRARIES];
 
@@ -47,80 +43,91 @@ function requireArm64(t: TestContext): boolean {
   return false;
 }
 
-e2e('weaver and weave as executables', [], async (lab, t) => {
-  if (!requireTool(t, 'strip')) return;
-  const { code, stderr } = await build(lab.folder, 'node', arch());
-  if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
-    t.skip(`needs Node from the npm registry: ${stderr.slice(0, 200)}`);
-    return;
-  }
-  assert.equal(code, 0, stderr);
-  const folder = join(lab.folder, `weave-linux-${arch()}`);
-  const [weaver, weave] = [join(folder, 'weaver'), join(folder, 'weave')];
-  const packaged: RouterKind = {
-    argv: (host, options) => {
-      const argv = ownRouter.argv(host, options);
-      return [weaver, ...argv.slice(argv.indexOf(WEAVER) + 1)];
-    },
-    env: () => BARE,
-  };
-  const [h1] = switchedHosts(lab, 1, { kinds: [packaged] }).hosts as [Host];
-  assert.match((await run([weaver, '--version'])).stdout, /^weave \d+\.\d+\.\d+/);
-  // What `weave setup` writes runs this.
-  const lib = join(folder, 'lib');
-  const plugin = [join(lib, 'node'), join(lib, 'dist/cni/plugin/weave-net.js'), 'weave-ipam'];
-  const asked = await run(plugin, { env: { ...BARE, CNI_COMMAND: 'VERSION' } });
-  assert.match(asked.stdout, /"supportedVersions"/, asked.stderr);
-  // The native libraries still load after they have been stripped.
-  const print = `
+e2e(
+  'the packaged weaver and weave executables run without a system Node installation',
+  [],
+  async (lab, t) => {
+    if (!requireTool(t, 'strip')) return;
+    const { code, stderr } = await build(lab.folder, 'node', arch());
+    if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
+      t.skip(`needs Node from the npm registry: ${stderr.slice(0, 200)}`);
+      return;
+    }
+    assert.equal(code, 0, stderr);
+    const folder = join(lab.folder, `weave-linux-${arch()}`);
+    const [weaver, weave] = [join(folder, 'weaver'), join(folder, 'weave')];
+    const packaged: RouterKind = {
+      argv: (host, options) => {
+        const argv = ownRouter.argv(host, options);
+        return [weaver, ...argv.slice(argv.indexOf(WEAVER) + 1)];
+      },
+      env: () => BARE,
+    };
+    const [h1] = switchedHosts(lab, 1, { kinds: [packaged] }).hosts as [Host];
+    assert.match((await run([weaver, '--version'])).stdout, /^weave \d+\.\d+\.\d+/);
+    // The CNI wrapper installed by `weave setup` runs this command.
+    const lib = join(folder, 'lib');
+    const plugin = [join(lib, 'node'), join(lib, 'dist/cni/plugin/weave-net.js'), 'weave-ipam'];
+    const asked = await run(plugin, { env: { ...BARE, CNI_COMMAND: 'VERSION' } });
+    assert.match(asked.stdout, /"supportedVersions"/, asked.stderr);
+    // The native libraries still load after they have been stripped.
+    const print = `
     const { loadAead } = await import('${lib}/dist/sys/crypto/load-aead.js');
     const { nativeSecretbox } = await import('${lib}/dist/sys/crypto/secretbox.js');
     console.log(loadAead().library, (await nativeSecretbox())?.library);`;
-  const loaded = await run([join(lib, 'node'), '--input-type=module', '--eval', print]);
-  assert.match(loaded.stdout, /^OpenSSL 3\S+ sodium-native$/m, loaded.stderr);
-  await h1.startRouter({ args: ARGS });
-  // The control API, the allocator and a thread of the router have answered.
-  const command = [weave, '--socket', h1.socketPath];
-  const status = await run([...command, 'status'], { env: BARE });
-  assert.match(status.stdout, /Service: router[\s\S]*Range: 10\.38\.0\.0\/16/);
-  const exposed = await run([...command, 'expose'], { env: BARE });
-  assert.match(exposed.stdout, /^10\.38\.\d+\.\d+\n$/, exposed.stderr);
-});
+    const loaded = await run([join(lib, 'node'), '--input-type=module', '--eval', print]);
+    assert.match(loaded.stdout, /^OpenSSL 3\S+ sodium-native$/m, loaded.stderr);
+    await h1.startRouter({ args: ARGS });
+    // These commands exercise the control API, IPAM and a worker thread.
+    const command = [weave, '--socket', h1.socketPath];
+    const status = await run([...command, 'status'], { env: BARE });
+    assert.match(status.stdout, /Service: router[\s\S]*Range: 10\.38\.0\.0\/16/);
+    const exposed = await run([...command, 'expose'], { env: BARE });
+    assert.match(exposed.stdout, /^10\.38\.\d+\.\d+\n$/, exposed.stderr);
+  },
+);
 
-e2e('weaver and weave for arm64', [], async (lab, t) => {
-  const strip = arch() === 'arm64' ? 'strip' : 'aarch64-linux-gnu-strip';
-  if (!requireArm64(t) || !requireTool(t, strip)) return;
-  const { code, stderr } = await build(lab.folder, 'node', 'arm64');
-  if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
-    t.skip(`needs Node for arm64 from the npm registry: ${stderr.slice(0, 200)}`);
-    return;
-  }
-  assert.equal(code, 0, stderr);
-  const lib = join(lab.folder, 'weave-linux-arm64/lib');
-  const start = (entry: string, ...args: string[]): Promise<RunResult> =>
-    run([...ON_ARM64, join(lib, 'node'), join(lib, 'dist', entry), ...args], { timeoutMs: 60_000 });
-  for (const [entry, argument] of [
-    ['router/main.js', '--version'],
-    ['cli/weave.js', 'version'],
-  ] as const) {
-    const result = await start(entry, argument);
-    assert.match(result.stdout, /^weave \d/, `${entry}: ${result.stderr}`);
-  }
-  // Datagrams are the same as those of node:crypto, or it would be used.
-  const print = `
+e2e(
+  'the arm64 packages of weaver and weave start and load their native libraries',
+  [],
+  async (lab, t) => {
+    const strip = arch() === 'arm64' ? 'strip' : 'aarch64-linux-gnu-strip';
+    if (!requireArm64(t) || !requireTool(t, strip)) return;
+    const { code, stderr } = await build(lab.folder, 'node', 'arm64');
+    if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
+      t.skip(`needs Node for arm64 from the npm registry: ${stderr.slice(0, 200)}`);
+      return;
+    }
+    assert.equal(code, 0, stderr);
+    const lib = join(lab.folder, 'weave-linux-arm64/lib');
+    const start = (entry: string, ...args: string[]): Promise<RunResult> =>
+      run([...ON_ARM64, join(lib, 'node'), join(lib, 'dist', entry), ...args], {
+        timeoutMs: 60_000,
+      });
+    for (const [entry, argument] of [
+      ['router/main.js', '--version'],
+      ['cli/weave.js', 'version'],
+    ] as const) {
+      const result = await start(entry, argument);
+      assert.match(result.stdout, /^weave \d/, `${entry}: ${result.stderr}`);
+    }
+    // The loader falls back to node:crypto if a library's output differs, so this also verifies the
+    // ciphers.
+    const print = `
     const { loadAead } = await import('${lib}/dist/sys/crypto/load-aead.js');
     const { aegisAead } = await import('${lib}/dist/sys/crypto/aegis.js');
     console.log(loadAead().library, aegisAead()?.library);`;
-  const node = [...ON_ARM64, join(lib, 'node'), '--input-type=module'];
-  const { stdout } = await run([...node, '--eval', print], { timeoutMs: 60_000 });
-  const aegis = existsSync(join(lib, 'dist/aegis/arm64.so')) ? 'libaegis' : 'undefined';
-  assert.match(stdout, new RegExp(`^OpenSSL 3\\S+ ${aegis}$`, 'm'));
-  // Options are checked by the whole of the daemon's front, libraries for the processor included.
-  const check = await start('router/main.js', '--check-config', '--port', '0');
-  assert.match(check.stderr, /--port/);
-});
+    const node = [...ON_ARM64, join(lib, 'node'), '--input-type=module'];
+    const { stdout } = await run([...node, '--eval', print], { timeoutMs: 60_000 });
+    const aegis = existsSync(join(lib, 'dist/aegis/arm64.so')) ? 'libaegis' : 'undefined';
+    assert.match(stdout, new RegExp(`^OpenSSL 3\\S+ ${aegis}$`, 'm'));
+    // --check-config loads the daemon's startup code, including its native libraries.
+    const check = await start('router/main.js', '--check-config', '--port', '0');
+    assert.match(check.stderr, /--port/);
+  },
+);
 
-e2e('weave-net as executable, for both architectures', [], async (lab, t) => {
+e2e('the standalone weave-net CNI executable works on x64 and arm64', [], async (lab, t) => {
   const out = join(lab.folder, 'built');
   mkdirSync(out);
   const { code, stderr } = await build(out, 'bun');
@@ -132,7 +139,7 @@ e2e('weave-net as executable, for both architectures', [], async (lab, t) => {
   const program = (architecture: string): string => join(out, `weave-net-linux-${architecture}`);
   const machine = { x64: 62, arm64: 183 };
   for (const [architecture, number] of Object.entries(machine)) {
-    // Field e_machine of the ELF header.
+    // Read the e_machine field of the ELF header.
     assert.equal(readFileSync(program(architecture)).readUInt16LE(18), number);
   }
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
@@ -152,7 +159,7 @@ e2e('weave-net as executable, for both architectures', [], async (lab, t) => {
     assert.ok((await ownedOn(h1)).has(address));
     await other.ok('DEL', pod2);
   }
-  // By its other name it makes no interface.
+  // When invoked as weave-ipam, the plugin allocates addresses without creating an interface.
   const link = join(out, 'weave-ipam');
   symlinkSync(program(arch()), link);
   const granted = await new CniRuntime(h1, [link]).ok('ADD', pod);

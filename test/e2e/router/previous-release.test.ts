@@ -1,6 +1,6 @@
 /**
- * The promise of docs/releasing.md: the last release and this code work in one network, and this
- * code goes on with the state of that release.
+ * Tests the compatibility guarantee in docs/releasing.md: the current code interoperates with the
+ * last release, and can load its state.
  *
  *   web ── [h1: last release, then upgraded] ── [h2: this code] ── db
  *                          └──── [h3: last release] ────┘
@@ -17,7 +17,7 @@ import { waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 30_000;
 
-/** Each finds the others by their names, at the right addresses, and gets an answer. */
+/** Checks that every workload resolves and pings every other workload by name. */
 async function allReachEachOther(workloads: Readonly<Record<string, Workload>>): Promise<void> {
   const all = Object.entries(workloads);
   assert.equal(new Set(all.map(([, { address }]) => address)).size, all.length);
@@ -31,52 +31,56 @@ async function allReachEachOther(workloads: Readonly<Record<string, Workload>>):
   }
 }
 
-e2e('the last release works beside this code, and is upgraded to it', [], async (lab, t) => {
-  const release = await requirePreviousRelease(t);
-  if (release === null) return;
-  t.diagnostic(`beside ${release.tag}`);
-  const upgraded = new Set<Host>();
-  const old: RouterKind = {
-    argv: (host, options) =>
-      ownRouter
-        .argv(host, options)
-        .map((word) => (word === WEAVER && !upgraded.has(host) ? release.weaver : word)),
-    env: ownRouter.env,
-  };
-  const { hosts } = switchedHosts(lab, 3, { kinds: [old, ownRouter, old] });
-  const [h1, h2, h3] = hosts as [Host, Host, Host];
-  const attach = (host: Host, name: string): Promise<Workload> => {
-    host.givesGateway = true;
-    return Workload.join(host, name, '--name', name);
-  };
-  await startNamed(hosts, { password: PASSWORD });
-  assert.match(readFileSync(`/proc/${h1.router?.pid}/maps`, 'utf8'), /\.tmp\/release-/);
-  const [web, db, mail] = [
-    await attach(h1, 'web'),
-    await attach(h2, 'db'),
-    await attach(h3, 'mail'),
-  ];
-  await allReachEachOther({ web, db, mail });
+e2e(
+  'the previous release interoperates with the current code and can be upgraded in place',
+  [],
+  async (lab, t) => {
+    const release = await requirePreviousRelease(t);
+    if (release === null) return;
+    t.diagnostic(`beside ${release.tag}`);
+    const upgraded = new Set<Host>();
+    const old: RouterKind = {
+      argv: (host, options) =>
+        ownRouter
+          .argv(host, options)
+          .map((word) => (word === WEAVER && !upgraded.has(host) ? release.weaver : word)),
+      env: ownRouter.env,
+    };
+    const { hosts } = switchedHosts(lab, 3, { kinds: [old, ownRouter, old] });
+    const [h1, h2, h3] = hosts as [Host, Host, Host];
+    const attach = (host: Host, name: string): Promise<Workload> => {
+      host.givesGateway = true;
+      return Workload.join(host, name, '--name', name);
+    };
+    await startNamed(hosts, { password: PASSWORD });
+    assert.match(readFileSync(`/proc/${h1.router?.pid}/maps`, 'utf8'), /\.tmp\/release-/);
+    const [web, db, mail] = [
+      await attach(h1, 'web'),
+      await attach(h2, 'db'),
+      await attach(h3, 'mail'),
+    ];
+    await allReachEachOther({ web, db, mail });
 
-  // Each version enforces what the other one was told.
-  await changeRule(h1, 'web db');
-  await changeRule(h2, 'web mail');
-  await waitFor('both rules', LIMIT_MS, async () => {
-    return !(await mail.reaches(db.address)) && !(await db.reaches(mail.address));
-  });
-  assert.ok((await web.reaches(db.address)) && (await web.reaches(mail.address)));
+    // Each version enforces a rule that was added on the other.
+    await changeRule(h1, 'web db');
+    await changeRule(h2, 'web mail');
+    await waitFor('both rules', LIMIT_MS, async () => {
+      return !(await mail.reaches(db.address)) && !(await db.reaches(mail.address));
+    });
+    assert.ok((await web.reaches(db.address)) && (await web.reaches(mail.address)));
 
-  const keyOf = async (host: Host) => (await host.report()).WeaveNet?.Members?.Fingerprint;
-  const [key, before] = [await keyOf(h1), h1.router];
-  assert.ok(key);
-  upgraded.add(h1);
-  // Without peers: it has to know them from the state.
-  h1.spawnRouter({ password: PASSWORD, args: [...NAMED_ARGS, '--take-over'] });
-  await before?.ended;
-  await waitFullMesh(hosts);
-  assert.equal(await keyOf(h1), key);
-  assert.match(await h1.weaveOk('allow'), /^web -> db\nweb -> mail$/m);
-  await changeRule(h1, 'web db', 'remove');
-  await changeRule(h3, 'web mail', 'remove');
-  await allReachEachOther({ web, db, mail, later: await attach(h1, 'later') });
-});
+    const keyOf = async (host: Host) => (await host.report()).WeaveNet?.Members?.Fingerprint;
+    const [key, before] = [await keyOf(h1), h1.router];
+    assert.ok(key);
+    upgraded.add(h1);
+    // No peers are given, so the new router must load them from the old state.
+    h1.spawnRouter({ password: PASSWORD, args: [...NAMED_ARGS, '--take-over'] });
+    await before?.ended;
+    await waitFullMesh(hosts);
+    assert.equal(await keyOf(h1), key);
+    assert.match(await h1.weaveOk('allow'), /^web -> db\nweb -> mail$/m);
+    await changeRule(h1, 'web db', 'remove');
+    await changeRule(h3, 'web mail', 'remove');
+    await allReachEachOther({ web, db, mail, later: await attach(h1, 'later') });
+  },
+);

@@ -1,7 +1,9 @@
 /**
- * A real Prometheus reads a running pair, and answers all queries of the dashboard.
+ * Scrapes two routers with a real Prometheus, and runs every query in
+ * deploy/prometheus/dashboard.json.
  *
  *   prometheus in [h1] ── switch ── [h2]
+ *
  *
  * @tools prometheus
  */
@@ -16,7 +18,7 @@ import { run } from '../../support/shell.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
 
-/** These have series only after something has happened, or with weave-npc and its policies. */
+/** Metrics that have no series until a drop occurs or network policies are enabled. */
 const MAY_BE_EMPTY = /weavenpc_|weave_drops_total/;
 
 interface Dashboard {
@@ -26,49 +28,53 @@ interface Dashboard {
   }[];
 }
 
-e2e('the dashboard has data for a running pair', ['prometheus', 'promtool'], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1] = hosts;
-  const args = ['--metrics-addr', ':6781', '--ipalloc-range', '10.40.0.0/16'];
-  await startMesh(hosts, { password: PASSWORD, args });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
-  const targets = hosts.map((host) => host.at(6781));
-  const config = {
-    global: { scrape_interval: '1s' },
-    rule_files: [join(projectRoot, 'deploy/prometheus/alerts.yaml')],
-    scrape_configs: [{ job_name: 'weave', static_configs: [{ targets }] }],
-  };
-  const file = join(h1.folder, 'prometheus.yml');
-  writeFileSync(file, JSON.stringify(config));
-  const storage = `--storage.tsdb.path=${join(h1.folder, 'prometheus')}`;
-  lab.start(h1.netns, ['prometheus', `--config.file=${file}`, storage], { label: 'prometheus' });
-  await w1.ping(w2.address, { count: 20, intervalSeconds: 0.05 });
-  await h1.weave('dns-lookup', 'nobody');
+e2e(
+  "the Grafana dashboard's queries return data for two running routers",
+  ['prometheus', 'promtool'],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1] = hosts;
+    const args = ['--metrics-addr', ':6781', '--ipalloc-range', '10.40.0.0/16'];
+    await startMesh(hosts, { password: PASSWORD, args });
+    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const targets = hosts.map((host) => host.at(6781));
+    const config = {
+      global: { scrape_interval: '1s' },
+      rule_files: [join(projectRoot, 'deploy/prometheus/alerts.yaml')],
+      scrape_configs: [{ job_name: 'weave', static_configs: [{ targets }] }],
+    };
+    const file = join(h1.folder, 'prometheus.yml');
+    writeFileSync(file, JSON.stringify(config));
+    const storage = `--storage.tsdb.path=${join(h1.folder, 'prometheus')}`;
+    lab.start(h1.netns, ['prometheus', `--config.file=${file}`, storage], { label: 'prometheus' });
+    await w1.ping(w2.address, { count: 20, intervalSeconds: 0.05 });
+    await h1.weave('dns-lookup', 'nobody');
 
-  const query = async (expression: string): Promise<string> => {
-    const argv = ['promtool', 'query', 'instant', 'http://127.0.0.1:9090', expression];
-    const { code, stdout, stderr } = await lab.exec(h1.netns, argv);
-    assert.equal(code, 0, `${expression}: ${stderr}`);
-    return stdout.trim();
-  };
-  // Rates need two values.
-  await waitFor('two scrapes of both hosts', 60_000, async () =>
-    /^\{\} => 2 /.test(await query('count(count_over_time(weave_peers[5m]) > 1)')),
-  );
-  // Names, units and labels as Prometheus' guidelines want them, but for two of the original.
-  const { body: input } = await h1.api('GET', '/metrics');
-  const { stderr } = await run(['promtool', 'check', 'metrics'], { input });
-  const faults = stderr.split('\n').filter((line) => /^weave/.test(line));
-  assert.deepEqual(
-    faults.filter((line) => !/^weave_ipam_unreachable_(count|percentage) /.test(line)),
-    [],
-  );
-  const text = readFileSync(join(projectRoot, 'deploy/prometheus/dashboard.json'), 'utf8');
-  for (const { title, targets: queries } of (JSON.parse(text) as Dashboard).panels) {
-    for (const { expr } of queries) {
-      const answer = await query(expr.replaceAll('$instance', '.+'));
-      if (!MAY_BE_EMPTY.test(expr)) assert.notEqual(answer, '', `${title}: ${expr}`);
+    const query = async (expression: string): Promise<string> => {
+      const argv = ['promtool', 'query', 'instant', 'http://127.0.0.1:9090', expression];
+      const { code, stdout, stderr } = await lab.exec(h1.netns, argv);
+      assert.equal(code, 0, `${expression}: ${stderr}`);
+      return stdout.trim();
+    };
+    // rate() needs at least two samples.
+    await waitFor('two scrapes of both hosts', 60_000, async () =>
+      /^\{\} => 2 /.test(await query('count(count_over_time(weave_peers[5m]) > 1)')),
+    );
+    // Metrics must pass promtool's lint, except for two names inherited from Weave Net 2.
+    const { body: input } = await h1.api('GET', '/metrics');
+    const { stderr } = await run(['promtool', 'check', 'metrics'], { input });
+    const faults = stderr.split('\n').filter((line) => /^weave/.test(line));
+    assert.deepEqual(
+      faults.filter((line) => !/^weave_ipam_unreachable_(count|percentage) /.test(line)),
+      [],
+    );
+    const text = readFileSync(join(projectRoot, 'deploy/prometheus/dashboard.json'), 'utf8');
+    for (const { title, targets: queries } of (JSON.parse(text) as Dashboard).panels) {
+      for (const { expr } of queries) {
+        const answer = await query(expr.replaceAll('$instance', '.+'));
+        if (!MAY_BE_EMPTY.test(expr)) assert.notEqual(answer, '', `${title}: ${expr}`);
+      }
     }
-  }
-  assert.equal(await query('ALERTS{alertstate="firing"}'), '');
-});
+    assert.equal(await query('ALERTS{alertstate="firing"}'), '');
+  },
+);

@@ -1,5 +1,5 @@
 /**
- * What an operator sees of the ways between hosts: `weave ping`, `weave trace`, round trip and loss.
+ * Tests the path diagnostics: `weave ping`, `weave trace`, RTT and packet loss.
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
  */
@@ -13,26 +13,30 @@ import { waitFor } from '../../support/wait.js';
 
 const roundTripOf = async (host: Host) => (await host.report()).WeaveNet?.Connections[0]?.RoundTrip;
 
-e2eOnBothPaths('hosts and workloads are measured and traced', [], async (lab) => {
-  const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
-  const [h1, h2] = hosts;
-  await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
-  await waitFor('first answer', 10_000, () => w1.reaches(w2.address));
-  const toHost = await h1.weaveOk('ping', 'host2', '--interval', '0.05');
-  assert.match(toHost, /^host2: (NOT )?encrypted, (sleeve|fastdp)/);
-  assert.match(toHost, /4 probes, 0 % loss; min [\d.]+, median/);
-  const toWorkload = await h1.weaveOk('ping', w2.address, '--interval=0.05', '--output=json');
-  assert.equal(JSON.parse(toWorkload).peer, h2.name, 'its host was found by its answer');
-  assert.match(await h1.weaveOk('ping', w1.address, '--count=1'), /on this host\n[\d.]+ ms\n/);
-  const trace = JSON.parse(await h1.weaveOk('trace', w1.netns, w2.address, '--output', 'json'));
-  assert.deepEqual(trace.hops, [h1.name, h2.name]);
-  assert.equal(trace.legs[0].details.encrypted, !lab.kernelForwards);
-  await waitFor('measurement', 10_000, async () => ((await roundTripOf(h1))?.Probes ?? 0) > 1);
-  assert.match(await h1.weaveOk('status', 'connections'), / rtt=[\d.]+ms loss=[\d.]+%/);
-});
+e2eOnBothPaths(
+  'weave ping and weave trace report the path to hosts and workloads',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
+    const [h1, h2] = hosts;
+    await startMesh(hosts, { password: PASSWORD });
+    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    await waitFor('first answer', 10_000, () => w1.reaches(w2.address));
+    const toHost = await h1.weaveOk('ping', 'host2', '--interval', '0.05');
+    assert.match(toHost, /^host2: (NOT )?encrypted, (sleeve|fastdp)/);
+    assert.match(toHost, /4 probes, 0 % loss; min [\d.]+, median/);
+    const toWorkload = await h1.weaveOk('ping', w2.address, '--interval=0.05', '--output=json');
+    assert.equal(JSON.parse(toWorkload).peer, h2.name, 'its host was found by its answer');
+    assert.match(await h1.weaveOk('ping', w1.address, '--count=1'), /on this host\n[\d.]+ ms\n/);
+    const trace = JSON.parse(await h1.weaveOk('trace', w1.netns, w2.address, '--output', 'json'));
+    assert.deepEqual(trace.hops, [h1.name, h2.name]);
+    assert.equal(trace.legs[0].details.encrypted, !lab.kernelForwards);
+    await waitFor('measurement', 10_000, async () => ((await roundTripOf(h1))?.Probes ?? 0) > 1);
+    assert.match(await h1.weaveOk('status', 'connections'), / rtt=[\d.]+ms loss=[\d.]+%/);
+  },
+);
 
-e2e('loss and a narrow network show', [], async (lab) => {
+e2e('weave ping and weave report reveal an MTU black hole and packet loss', [], async (lab) => {
   const { hosts, switchNetns } = switchedHosts(lab, 2);
   const [h1, h2] = hosts as [Host, Host];
   await startMesh(hosts, { password: PASSWORD });
@@ -41,18 +45,19 @@ e2e('loss and a narrow network show', [], async (lab) => {
     20_000,
     async () => ((await h1.connections())[0]?.Attrs?.mtu ?? 0) === sealedMtu(1500),
   );
-  // The switch drops what is longer, without a word.
+  // The switch silently drops larger packets.
   lab.ip(switchNetns, ['link set h2 mtu 1300']);
   assert.match(await h1.weaveOk('ping', 'host2', '--sweep'), /Packets above 1024 bytes are lost/);
   lab.ip(switchNetns, ['link set h2 mtu 1500']);
-  // No frames flow yet, or the link would be given up before the command has started.
+  // Block the path before any traffic flows, or the connection would be dropped before the command
+  // starts.
   h2.block(h1);
   const silent = await h1.weave('ping', 'host2', '--count', '2', '--interval', '0.1');
   assert.equal(silent.code, 1);
   assert.match(silent.stdout, /100 % loss\nno reply from the host; run 'weave doctor'/);
   h2.heal();
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
-  // It is measured where frames flow.
+  // Loss is measured only on connections that carry traffic.
   lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });
   h2.lose(40);
   await waitFor('loss in the report', 20_000, async () => {

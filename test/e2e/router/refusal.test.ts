@@ -1,5 +1,6 @@
 /**
- * What a router refuses, in words that say what to do.
+ * Tests that conflicting routers, invalid options and bad requests are rejected with actionable
+ * errors.
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
  */
@@ -22,7 +23,7 @@ e2e('a second router on the same host is refused', [], async (lab) => {
   assert.notEqual(first.code, null, 'it ends by itself');
   assert.match(first.stderr, /already (running|in use)|another router/i);
 
-  // Other files do not help: port and bridge are the host's.
+  // Using different files does not help, because the port and bridge are shared.
   const other = ['--db-prefix', join(h1.folder, 'other'), '--socket', join(h1.folder, 'o.sock')];
   const away = ['--http-addr', '127.0.0.1:7784', '--status-addr', ''];
   const second = await lab.exec(h1.netns, [...same, ...other, ...away], { timeoutMs: 15_000 });
@@ -32,34 +33,43 @@ e2e('a second router on the same host is refused', [], async (lab) => {
   assert.equal((await h1.api('GET', '/status')).status, 200, 'the first one goes on');
 });
 
-e2e('several routers share a file system when their files differ', [], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  await h1.startRouter();
-  await h2.startRouter({ peers: [h1.address] });
-  await h2.waitEstablished(h1);
-  assert.match(await h1.weaveOk('status'), new RegExp(`Name: ${h1.name}`));
-  assert.match(await h2.weaveOk('status'), new RegExp(`Name: ${h2.name}`));
-});
+e2e(
+  'routers in separate network namespaces can share a file system if their paths differ',
+  [],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    await h1.startRouter();
+    await h2.startRouter({ peers: [h1.address] });
+    await h2.waitEstablished(h1);
+    assert.match(await h1.weaveOk('status'), new RegExp(`Name: ${h1.name}`));
+    assert.match(await h2.weaveOk('status'), new RegExp(`Name: ${h2.name}`));
+  },
+);
 
-e2e('a name that a live peer has is refused, naming both hosts', [], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  await h1.startRouter({ password: PASSWORD });
-  // Of two that start within two seconds, either may keep the name.
-  await delay(3_000);
-  const args = ['--name', h1.name, '--nickname', 'impostor'];
-  // It may be ready before it gives up: for some seconds another neighbour could let it in.
-  await h2.startRouter({ password: PASSWORD, peers: [h1.address], args }).catch(() => {});
-  // The log has the sentence in quotes.
-  const remedy = `belongs to the host \\"host1\\" (${h1.address}). Remove the option`;
-  await waitFor('the end of the second one', 20_000, () =>
-    Promise.resolve(readFileSync(join(lab.folder, 'h2.log'), 'utf8').includes(remedy)),
-  );
-  const log = readFileSync(h1.router?.logPath ?? '', 'utf8');
-  const refusal = log.split('\n').find((line) => line.includes('has the same peer name')) ?? '';
-  for (const text of [h1.address, h2.address, 'impostor']) assert.ok(refusal.includes(text), log);
-});
+e2e(
+  "a router with a live peer's name is refused, and the log identifies both hosts",
+  [],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    await h1.startRouter({ password: PASSWORD });
+    // If two routers start within two seconds of each other, either may keep the name.
+    await delay(3_000);
+    const args = ['--name', h1.name, '--nickname', 'impostor'];
+    // The router may become ready before it exits, because it waits a few seconds for another
+    // neighbour to accept it.
+    await h2.startRouter({ password: PASSWORD, peers: [h1.address], args }).catch(() => {});
+    // Quotes are escaped, because the message is logged as a quoted field.
+    const advice = `belongs to the host \\"host1\\" (${h1.address}). Remove the option`;
+    await waitFor('the end of the second one', 20_000, () =>
+      Promise.resolve(readFileSync(join(lab.folder, 'h2.log'), 'utf8').includes(advice)),
+    );
+    const log = readFileSync(h1.router?.logPath ?? '', 'utf8');
+    const refusal = log.split('\n').find((line) => line.includes('has the same peer name')) ?? '';
+    for (const text of [h1.address, h2.address, 'impostor']) assert.ok(refusal.includes(text), log);
+  },
+);
 
-e2e('--check-config tells what is wrong and starts nothing', [], async (lab) => {
+e2e('--check-config reports each invalid option without starting the router', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   const check = (...args: string[]) =>
     lab.exec(h1.netns, [process.execPath, WEAVER, '--check-config', ...args]);
@@ -74,7 +84,7 @@ e2e('--check-config tells what is wrong and starts nothing', [], async (lab) => 
   assert.doesNotMatch(links.stdout, /weave/);
 });
 
-e2e('bad requests end with code 2 or HTTP 400 and say what is expected', [], async (lab) => {
+e2e('invalid attach requests fail with an error that names the bad argument', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   await h1.startRouter();
   const target = await h1.weave('attach', '10.40.0.1/16', 'no-such-namespace');

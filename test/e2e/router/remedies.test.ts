@@ -1,5 +1,6 @@
 /**
- * Printed advice works when it is pasted: the cheap half of test/support/remedies.ts.
+ * Tests that the commands suggested in error messages work when pasted. Runs the fast scenarios in
+ * test/support/remedies.ts.
  *
  * @tools busybox iptables ufw
  */

@@ -1,5 +1,5 @@
 /**
- * The life of a router: killed and restarted, stopped cleanly, and what it remembers.
+ * Tests killing, stopping and restarting a router, and the state that it persists.
  *
  *   w1 ── [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── w2
  */
@@ -11,7 +11,7 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
-/** For the slowest machine; a quiet one takes 2 to 6 s. */
+/** Generous timeout for slow machines. An idle machine takes 2 to 6 s. */
 const RESUME_LIMIT_MS = 60_000;
 
 async function targetsOf(host: Host): Promise<string[]> {
@@ -25,10 +25,10 @@ e2eOnEitherPath('traffic resumes after the restart of a killed router', [], asyn
   await startMesh(hosts, { password: PASSWORD });
   const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
   await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
-  // Each end in turn: the one that is dialled and the one that dials.
+  // Kill the listener first, then the dialler.
   for (const [killed, peers] of [[h1, []] as const, [h2, [h1.address]] as const]) {
     assert.equal(await killed.stopRouter('SIGKILL'), null);
-    // The kernel goes on by itself.
+    // With kernel forwarding, traffic continues while the router is down.
     assert.equal(await w1.reaches(w2.address), lab.kernelForwards);
     const startedMs = performance.now();
     await killed.startRouter({ password: PASSWORD, peers });
@@ -38,7 +38,7 @@ e2eOnEitherPath('traffic resumes after the restart of a killed router', [], asyn
   }
 });
 
-e2e('SIGTERM ends the router with status 0 and leaves local traffic alone', [], async (lab) => {
+e2e('the router exits with status 0 on SIGTERM, and local traffic continues', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   await h1.startRouter({ password: PASSWORD });
   const [w1] = (await attachOneEach([h1])) as [Workload];
@@ -49,52 +49,56 @@ e2e('SIGTERM ends the router with status 0 and leaves local traffic alone', [], 
   assert.equal(existsSync(h1.socketPath), false, 'the socket file is gone');
   assert.ok(await w1.reaches(near.address), 'workloads of one host reach each other without it');
   assert.doesNotMatch(readFileSync(log, 'utf8'), /^(ERRO|FATA)|unhandled|Error:/im);
-  // A second start finds bridge and workloads in place.
+  // The restarted router reuses the existing bridge and workloads.
   await h1.startRouter({ password: PASSWORD });
   assert.ok(await w1.reaches(near.address));
   assert.equal(await h1.stopRouter('SIGINT'), 0);
 });
 
-e2e('targets and name survive a restart; connect, forget and --replace', [], async (lab) => {
-  const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-  const [h1, h2, h3] = hosts;
-  await h2.startRouter({ password: PASSWORD });
-  await h3.startRouter({ password: PASSWORD });
-  await h1.startRouter({ password: PASSWORD });
-  assert.deepEqual(await targetsOf(h1), []);
+e2e(
+  'targets changed by weave connect and weave forget persist across restarts with --resume',
+  [],
+  async (lab) => {
+    const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+    const [h1, h2, h3] = hosts;
+    await h2.startRouter({ password: PASSWORD });
+    await h3.startRouter({ password: PASSWORD });
+    await h1.startRouter({ password: PASSWORD });
+    assert.deepEqual(await targetsOf(h1), []);
 
-  await h1.weaveOk('connect', h2.address, h3.address);
-  assert.deepEqual((await targetsOf(h1)).sort(), [h2.address, h3.address]);
-  await h1.waitEstablished(h2);
-  await h1.waitEstablished(h3);
-  await h1.weaveOk('connect', '--replace', h2.address);
-  assert.deepEqual(await targetsOf(h1), [h2.address]);
+    await h1.weaveOk('connect', h2.address, h3.address);
+    assert.deepEqual((await targetsOf(h1)).sort(), [h2.address, h3.address]);
+    await h1.waitEstablished(h2);
+    await h1.waitEstablished(h3);
+    await h1.weaveOk('connect', '--replace', h2.address);
+    assert.deepEqual(await targetsOf(h1), [h2.address]);
 
-  await h1.stopRouter();
-  await h1.startRouter({ password: PASSWORD, args: ['--resume'] });
-  assert.deepEqual(await targetsOf(h1), [h2.address], '--resume uses the stored targets');
-  await h1.waitEstablished(h2);
+    await h1.stopRouter();
+    await h1.startRouter({ password: PASSWORD, args: ['--resume'] });
+    assert.deepEqual(await targetsOf(h1), [h2.address], '--resume uses the stored targets');
+    await h1.waitEstablished(h2);
 
-  await h1.weaveOk('forget', h2.address);
-  assert.deepEqual(await targetsOf(h1), []);
-  await h1.waitEstablished(h2, 1_000);
-  await h1.stopRouter();
-  await h1.startRouter({ password: PASSWORD, args: ['--resume'] });
-  assert.deepEqual(await targetsOf(h1), [], 'forgetting is stored, too');
+    await h1.weaveOk('forget', h2.address);
+    assert.deepEqual(await targetsOf(h1), []);
+    await h1.waitEstablished(h2, 1_000);
+    await h1.stopRouter();
+    await h1.startRouter({ password: PASSWORD, args: ['--resume'] });
+    assert.deepEqual(await targetsOf(h1), [], 'forgetting is stored, too');
 
-  const bad = await h1.weave('connect', 'no:such:thing', h3.address);
-  assert.equal(bad.code, 2);
-  assert.match(bad.stderr, /invalid peer name "no:such:thing", should be host\[:port\]/);
-  assert.deepEqual(await targetsOf(h1), [h3.address], 'the good target of the call was added');
-});
+    const bad = await h1.weave('connect', 'no:such:thing', h3.address);
+    assert.equal(bad.code, 2);
+    assert.match(bad.stderr, /invalid peer name "no:such:thing", should be host\[:port\]/);
+    assert.deepEqual(await targetsOf(h1), [h3.address], 'the good target of the call was added');
+  },
+);
 
-e2e('a router without --name keeps the one it had', [], async (lab) => {
+e2e('a router restarted without --name keeps its previous peer name', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   await h1.startRouter();
   const first = (await h1.report()).Router.Name;
   assert.equal(first, h1.name);
   await h1.stopRouter();
-  // The bridge carries the name; an empty option is as none.
+  // An empty --name counts as unset, so the name is read from the bridge's MAC address.
   await h1.startRouter({ args: ['--name', ''] });
   assert.equal((await h1.report()).Router.Name, first);
 });

@@ -1,7 +1,8 @@
 /**
- * SIGHUP: a new log file after `logrotate`, a changed configuration without a restart.
+ * Tests SIGHUP, which reopens the log file and reloads the configuration.
  *
  *   [h1] ── switch ── [h2]
+ *
  *
  * @tools logrotate
  */
@@ -18,7 +19,7 @@ import { waitFor } from '../../support/wait.js';
 const DEADLINE_MS = 15_000;
 
 e2e(
-  'logrotate with the file of deploy/ gets a new log, twice',
+  'the router reopens its log after each run of the shipped logrotate configuration',
   ['logrotate', 'pgrep'],
   async (lab) => {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
@@ -26,7 +27,7 @@ e2e(
     const { logPath = '', pid } = host.router ?? {};
     const shipped = readFileSync(join(projectRoot, 'deploy/weave.logrotate'), 'utf8');
     const settings = join(lab.folder, 'logrotate.conf');
-    // The shipped command would also reach routers outside of this test.
+    // Replace the shipped pkill command, which would also signal routers outside this test.
     const reached = await run(['pgrep', '-x', 'weaver']);
     assert.ok(reached.stdout.split('\n').includes(`${pid}`), reached.stdout);
     writeFileSync(
@@ -49,32 +50,36 @@ e2e(
   },
 );
 
-e2e('a new configuration applies at once, or says what waits for a restart', [], async (lab) => {
-  const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
-  await h2.startRouter();
-  const path = join(lab.folder, 'weave.yaml');
-  const log = (): string => readFileSync(h1.router?.logPath ?? '', 'utf8');
-  const reload = async (text: string, expected: RegExp): Promise<void> => {
-    writeFileSync(path, text);
-    const before = log().length;
-    h1.router?.kill('SIGHUP');
-    await waitFor(`${expected}`, DEADLINE_MS, async () => expected.test(log().slice(before)));
-  };
-  writeFileSync(path, 'peers: []\n');
-  await h1.startRouter({ args: ['--config', path] });
+e2e(
+  'SIGHUP applies configuration changes, and warns about those that need a restart',
+  [],
+  async (lab) => {
+    const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
+    await h2.startRouter();
+    const path = join(lab.folder, 'weave.yaml');
+    const log = (): string => readFileSync(h1.router?.logPath ?? '', 'utf8');
+    const reload = async (text: string, expected: RegExp): Promise<void> => {
+      writeFileSync(path, text);
+      const before = log().length;
+      h1.router?.kill('SIGHUP');
+      await waitFor(`${expected}`, DEADLINE_MS, async () => expected.test(log().slice(before)));
+    };
+    writeFileSync(path, 'peers: []\n');
+    await h1.startRouter({ args: ['--config', path] });
 
-  const changed = `peers: [${h2.address}]\nlog-format: json\nport: 7000\n`;
-  await reload(changed, /^\{.*"message":"configuration reloaded"/m);
-  await h1.waitEstablished(h2);
-  assert.match(log(), /^\{"level":"warning".*port was changed; restart the router/m);
-  assert.match(await h1.weaveOk('status'), /Warning: port was changed; restart the router/);
+    const changed = `peers: [${h2.address}]\nlog-format: json\nport: 7000\n`;
+    await reload(changed, /^\{.*"message":"configuration reloaded"/m);
+    await h1.waitEstablished(h2);
+    assert.match(log(), /^\{"level":"warning".*port was changed; restart the router/m);
+    assert.match(await h1.weaveOk('status'), /Warning: port was changed; restart the router/);
 
-  await reload('prot: 7000\nport: many\n', /configuration not reloaded: port in/);
-  assert.match(log(), /^\{"level":"warning".*prot in .*unknown option/m);
-  assert.match(await h1.weaveOk('status'), /Warning: configuration not reloaded: port in .*many/);
-  await h1.waitEstablished(h2);
+    await reload('prot: 7000\nport: many\n', /configuration not reloaded: port in/);
+    assert.match(log(), /^\{"level":"warning".*prot in .*unknown option/m);
+    assert.match(await h1.weaveOk('status'), /Warning: configuration not reloaded: port in .*many/);
+    await h1.waitEstablished(h2);
 
-  await reload('peers: []\n', /configuration reloaded/);
-  assert.equal(await h1.weaveOk('status', 'targets'), '');
-  assert.doesNotMatch(await h1.weaveOk('status'), /Warning/);
-});
+    await reload('peers: []\n', /configuration reloaded/);
+    assert.equal(await h1.weaveOk('status', 'targets'), '');
+    assert.doesNotMatch(await h1.weaveOk('status'), /Warning/);
+  },
+);

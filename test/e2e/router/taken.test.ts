@@ -1,8 +1,8 @@
 /**
- * Other programs have what the router wants: each port and socket that it offers (OFFERS), and each
- * place of its stored state (StateFile). It starts all the same, and says what is missing.
+ * Tests that the router starts, and reports the problem, when its ports and sockets (OFFERS) are in
+ * use or its state files (StateFile) are unusable.
  *
- *   w ── [h1] with another program at each address
+ *   w ── [h1], with another program listening on each address
  *
  * @tools systemd-analyze
  */
@@ -22,7 +22,7 @@ import { waitFor } from '../../support/wait.js';
 const DEADLINE_MS = 30_000;
 const RANGE = ['--ipalloc-range', '10.36.0.0/16'];
 
-/** Listens on what it is given, and never says a word. */
+/** Script that listens on the given ports and sockets, but never responds. */
 const SILENT = `
   const [tcp, udp, unix] = JSON.parse(process.argv[1]);
   for (const at of [...tcp.map((port) => ({ port, host: '127.0.0.1' })), ...unix]) {
@@ -32,48 +32,53 @@ const SILENT = `
 
 const logOf = (host: Host): string => readFileSync(host.router?.logPath ?? '', 'utf8');
 
-e2e('the router starts when other programs have its ports and sockets', [], async (lab, t) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  const at = (name: string): string => join(h1.folder, name);
-  const engine = await FakeEngine.start(at('docker.sock'));
-  t.after(() => engine.close());
-  const ports = { 'http-addr': 6784, 'status-addr': 6782, 'metrics-addr': 6786 };
-  const sockets = {
-    socket: h1.socketPath,
-    'plugin-mesh-socket': at('p1'),
-    'plugin-socket': at('p2'),
-  };
-  // The proxy needs the plugin. test/e2e/kubernetes/node.test.ts has the metrics of policies.
-  const others = { discovery: 6785, proxy: '', 'npc-metrics-addr': '' };
-  const all: Record<Offer, unknown> = { ...ports, ...sockets, ...others };
-  const taken = [Object.values(ports), [6785], Object.values(sockets)];
-  const argv = [process.execPath, '-e', SILENT, JSON.stringify(taken)];
-  const program = lab.start(h1.netns, argv, { label: 'another program' });
-  await waitFor('the other program', DEADLINE_MS, async () => {
-    return (await lab.exec(h1.netns, ['ss', '-Hltn'])).stdout.includes(':6786');
-  });
-  const args = [
-    ...[...RANGE, '--proxy=true', `--docker-api=${at('docker.sock')}`],
-    ...['--metrics-addr=127.0.0.1:6786', '--discovery=multicast', `-H=${at('proxy.sock')}`],
-    ...[`--plugin-mesh-socket=${at('p1')}`, `--plugin-socket=${at('p2')}`],
-  ];
-  h1.spawnRouter({ password: PASSWORD, args });
-  await waitFor('the start', DEADLINE_MS, () => /ready$/m.test(logOf(h1)));
-  const missing = (Object.keys(all) as Offer[]).filter((option) => option !== 'npc-metrics-addr');
-  for (const option of missing) {
-    assert.match(
-      logOf(h1),
-      new RegExp(`failed to start the ${OFFERS[option]}: .*--${option}`),
-      option,
-    );
-  }
-  program.kill('SIGKILL');
-  await waitFor('its own socket', DEADLINE_MS, async () => {
-    const { body } = await h1.api('GET', '/status');
-    return body.includes('Service: router') && !body.includes('stop the conflicting program');
-  });
-  await h1.weaveOk('attach', lab.addNetns('w'));
-});
+e2e(
+  'the router starts when its optional ports and sockets are already in use',
+  [],
+  async (lab, t) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    const at = (name: string): string => join(h1.folder, name);
+    const engine = await FakeEngine.start(at('docker.sock'));
+    t.after(() => engine.close());
+    const ports = { 'http-addr': 6784, 'status-addr': 6782, 'metrics-addr': 6786 };
+    const sockets = {
+      socket: h1.socketPath,
+      'plugin-mesh-socket': at('p1'),
+      'plugin-socket': at('p2'),
+    };
+    // The proxy fails because it depends on the plugin. The policy metrics port is tested in
+    // test/e2e/kubernetes/node.test.ts.
+    const others = { discovery: 6785, proxy: '', 'npc-metrics-addr': '' };
+    const all: Record<Offer, unknown> = { ...ports, ...sockets, ...others };
+    const taken = [Object.values(ports), [6785], Object.values(sockets)];
+    const argv = [process.execPath, '-e', SILENT, JSON.stringify(taken)];
+    const program = lab.start(h1.netns, argv, { label: 'another program' });
+    await waitFor('the other program', DEADLINE_MS, async () => {
+      return (await lab.exec(h1.netns, ['ss', '-Hltn'])).stdout.includes(':6786');
+    });
+    const args = [
+      ...[...RANGE, '--proxy=true', `--docker-api=${at('docker.sock')}`],
+      ...['--metrics-addr=127.0.0.1:6786', '--discovery=multicast', `-H=${at('proxy.sock')}`],
+      ...[`--plugin-mesh-socket=${at('p1')}`, `--plugin-socket=${at('p2')}`],
+    ];
+    h1.spawnRouter({ password: PASSWORD, args });
+    await waitFor('the start', DEADLINE_MS, () => /ready$/m.test(logOf(h1)));
+    const missing = (Object.keys(all) as Offer[]).filter((option) => option !== 'npc-metrics-addr');
+    for (const option of missing) {
+      assert.match(
+        logOf(h1),
+        new RegExp(`failed to start the ${OFFERS[option]}: .*--${option}`),
+        option,
+      );
+    }
+    program.kill('SIGKILL');
+    await waitFor('its own socket', DEADLINE_MS, async () => {
+      const { body } = await h1.api('GET', '/status');
+      return body.includes('Service: router') && !body.includes('stop the conflicting program');
+    });
+    await h1.weaveOk('attach', lab.addNetns('w'));
+  },
+);
 
 const KINDS: Readonly<Record<string, (path: string) => void>> = {
   folder: (path) => mkdirSync(path),
@@ -85,62 +90,71 @@ const KINDS: Readonly<Record<string, (path: string) => void>> = {
   },
 };
 
-e2e('the router starts whatever is in the places of its state', [], async (lab) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  const files = Object.values(StateFile);
-  for (const [kind, make] of Object.entries(KINDS)) {
-    const prefix = join(h1.folder, kind.replace(' ', '-'));
-    for (const file of files) make(`${prefix}${file}`);
-    await h1.startRouter({ password: PASSWORD, args: [...RANGE, '--db-prefix', prefix] });
-    for (const file of files) {
-      assert.match(
-        logOf(h1),
-        new RegExp(`state is unusable.*${prefix}${file} `),
-        `${kind} ${file}`,
-      );
+e2e(
+  'the router starts when a state file is a directory, FIFO, device or oversized file',
+  [],
+  async (lab) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    const files = Object.values(StateFile);
+    for (const [kind, make] of Object.entries(KINDS)) {
+      const prefix = join(h1.folder, kind.replace(' ', '-'));
+      for (const file of files) make(`${prefix}${file}`);
+      await h1.startRouter({ password: PASSWORD, args: [...RANGE, '--db-prefix', prefix] });
+      for (const file of files) {
+        assert.match(
+          logOf(h1),
+          new RegExp(`state is unusable.*${prefix}${file} `),
+          `${kind} ${file}`,
+        );
+      }
+      await h1.weaveOk('attach', lab.addNetns(prefix.slice(-4)));
+      await h1.stopRouter();
     }
-    await h1.weaveOk('attach', lab.addNetns(prefix.slice(-4)));
-    await h1.stopRouter();
-  }
-  // The state may be on a disk that is yet to be mounted, and another identity would be wrong.
-  const prefix = join(h1.folder, 'link-');
-  symlinkSync('/mnt/nowhere/state', `${prefix}${StateFile.router}`);
-  await h1.spawnRouter({ args: ['--db-prefix', prefix] }).ended;
-  assert.match(
-    logOf(h1),
-    /link-state\.json is a symlink to a file that does not exist; mount its file system/,
-  );
-});
-
-e2e("the router runs whatever is in the places of other programs' files", [], async (lab) => {
-  const [h1] = switchedHosts(lab, 1).hosts as [Host];
-  h1.givesGateway = true;
-  const kinds = { ...KINDS, link: (path: string) => symlinkSync('/etc/real', path) };
-  for (const [index, [kind, make]] of Object.entries(kinds).entries()) {
-    const [root, name] = [join(h1.folder, `root${index}`), lab.addNetns(`w${index}`)];
-    for (const folder of [`etc/netns/${name}`, `run/netns/${name}`]) {
-      mkdirSync(join(root, folder), { recursive: true });
-    }
-    writeFileSync(join(root, 'etc/real'), '');
-    for (const file of ['hosts', 'resolv.conf', `netns/${name}/resolv.conf`]) {
-      make(join(root, 'etc', file));
-    }
-    const args = [...RANGE, '--no-expose=false', `--host-root=${root}`];
-    await h1.startRouter({
-      password: PASSWORD,
-      args: [...args, `--resolv-conf=${root}/etc/resolv.conf`],
-    });
-    await h1.weaveOk('attach', name);
-    await waitFor(`/etc/hosts as a ${kind}`, DEADLINE_MS, async () =>
-      kind === 'link'
-        ? readFileSync(join(root, 'etc/real'), 'utf8').includes('host1.weave.local')
-        : (await h1.weaveOk('status')).includes('/etc/hosts cannot be written'),
+    // A dangling symlink is fatal, because the state may be on an unmounted disk and the router must
+    // not take a new identity.
+    const prefix = join(h1.folder, 'link-');
+    symlinkSync('/mnt/nowhere/state', `${prefix}${StateFile.router}`);
+    await h1.spawnRouter({ args: ['--db-prefix', prefix] }).ended;
+    assert.match(
+      logOf(h1),
+      /link-state\.json is a symlink to a file that does not exist; mount its file system/,
     );
-    await h1.stopRouter();
-  }
-});
+  },
+);
 
-/** As with CIFS and 9p. */
+e2e(
+  'the router keeps running when /etc/hosts or resolv.conf is not a regular file',
+  [],
+  async (lab) => {
+    const [h1] = switchedHosts(lab, 1).hosts as [Host];
+    h1.givesGateway = true;
+    const kinds = { ...KINDS, link: (path: string) => symlinkSync('/etc/real', path) };
+    for (const [index, [kind, make]] of Object.entries(kinds).entries()) {
+      const [root, name] = [join(h1.folder, `root${index}`), lab.addNetns(`w${index}`)];
+      for (const folder of [`etc/netns/${name}`, `run/netns/${name}`]) {
+        mkdirSync(join(root, folder), { recursive: true });
+      }
+      writeFileSync(join(root, 'etc/real'), '');
+      for (const file of ['hosts', 'resolv.conf', `netns/${name}/resolv.conf`]) {
+        make(join(root, 'etc', file));
+      }
+      const args = [...RANGE, '--no-expose=false', `--host-root=${root}`];
+      await h1.startRouter({
+        password: PASSWORD,
+        args: [...args, `--resolv-conf=${root}/etc/resolv.conf`],
+      });
+      await h1.weaveOk('attach', name);
+      await waitFor(`/etc/hosts as a ${kind}`, DEADLINE_MS, async () =>
+        kind === 'link'
+          ? readFileSync(join(root, 'etc/real'), 'utf8').includes('host1.weave.local')
+          : (await h1.weaveOk('status')).includes('/etc/hosts cannot be written'),
+      );
+      await h1.stopRouter();
+    }
+  },
+);
+
+/** Runs the router with fsync failing, as it can on CIFS and 9p. */
 const withoutSync: RouterKind = {
   argv: (host, options) => {
     const argv = ownRouter.argv(host, options);
@@ -150,7 +164,7 @@ const withoutSync: RouterKind = {
   env: ownRouter.env,
 };
 
-e2e('addresses are given where the file system cannot sync', [], async (lab) => {
+e2e('addresses can be allocated on a file system that does not support fsync', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1, { kinds: [withoutSync] }).hosts as [Host];
   await h1.startRouter({ password: PASSWORD, args: RANGE });
   await h1.weaveOk('attach', lab.addNetns('w'));

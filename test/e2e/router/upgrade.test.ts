@@ -1,6 +1,6 @@
 /**
- * A new router takes the place of the running one: bridge, TAP device and workloads stay, traffic
- * between workloads of one host does not notice, and traffic between hosts pauses for a moment.
+ * Tests replacing a running router with --take-over. The bridge, TAP device and workloads are kept,
+ * local traffic is unaffected, and traffic between hosts pauses only briefly.
  *
  *   near, w1 ── [h1 replaced] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── w2
  */
@@ -19,14 +19,16 @@ const RESUME_LIMIT_MS = 60_000;
 const startPing = (from: Workload, to: string, label: string): PingStream =>
   new PingStream(from.host.lab.start(from.netns, pingArguments(to), { label }));
 
-/** Kernel's numbers of bridge and TAP device: a device made anew has another one. */
+/**
+ * Returns the interface indexes of the bridge and TAP device, which change if either is recreated.
+ */
 async function deviceNumbers(host: Host): Promise<string[]> {
   const links = await host.lab.exec(host.netns, ['ip', '-o', 'link', 'show']);
   return links.stdout.match(/^\d+: (?:weave|vethwe-tap):/gm) ?? [];
 }
 
 e2eOnEitherPath(
-  '--take-over replaces a router; workloads of its host do not notice',
+  '--take-over replaces a running router without interrupting local traffic',
   [],
   async (lab, t) => {
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
@@ -64,15 +66,15 @@ e2eOnEitherPath(
 );
 
 /**
- * Settings with which a router would harm its host, and what its log says. Another range is not in
- * force while workloads have addresses, and no listener is needed.
+ * Settings that would disconnect the host, with the expected log message. A different IPAM range or
+ * an unavailable listener is harmless, so neither is listed.
  */
 const WRONG: readonly (readonly [string, { password?: string; more?: string[] }, RegExp])[] = [
   ['password', { password: 'another password' }, /do the passwords of both ends differ/],
   ['port', { more: ['--port=7000'] }, /the other hosts connect to port 6783/],
 ];
 
-e2e('a router with a wrong setting does not take over', [], async (lab) => {
+e2e('--take-over is aborted if the new router has the wrong password or port', [], async (lab) => {
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
   const args = ['--ipalloc-range=10.40.0.0/16', '--no-expose'];
@@ -104,11 +106,11 @@ e2e('a router with a wrong setting does not take over', [], async (lab) => {
   assert.equal((await h1.api('GET', '/readyz')).status, 200);
 });
 
-e2e('a second router without --take-over is refused and disturbs nothing', [], async (lab) => {
+e2e('a second router without --take-over exits without affecting the first', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   await h1.startRouter({ password: PASSWORD });
   const first = h1.router;
-  // Alone, a frame through its own device makes it ready.
+  // With no peers, readiness depends on a probe frame through the TAP device.
   await waitFor('readiness', RESUME_LIMIT_MS, async () => {
     return (await h1.api('GET', '/readyz')).status === 200;
   });
@@ -118,7 +120,7 @@ e2e('a second router without --take-over is refused and disturbs nothing', [], a
   assert.match(readFileSync(second.logPath, 'utf8'), /code=state-in-use/);
   assert.equal((await h1.api('GET', '/status')).status, 200);
   h1.router = first;
-  // The router sets the device up again every few seconds, so one look may come too late.
+  // Retry, because the router brings the device back up every few seconds.
   const refusal = await waitFor('a refusal', RESUME_LIMIT_MS, async () => {
     lab.ip(h1.netns, ['link set vethwe-tap down']);
     const answer = await h1.api('GET', '/readyz');
@@ -126,6 +128,6 @@ e2e('a second router without --take-over is refused and disturbs nothing', [], a
   });
   assert.equal(refusal, 'there are no peers, and the TAP device probe failed\n');
   assert.equal(await h1.stopRouter(), 0);
-  // With nobody to take over from, it is an ordinary start.
+  // With no router running, --take-over starts normally.
   await h1.startRouter({ password: PASSWORD, args: ['--take-over'] });
 });

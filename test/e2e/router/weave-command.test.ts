@@ -1,4 +1,4 @@
-/** The script behind the packages' command `weave`, beside the program itself. */
+/** Compares the packaged `weave` wrapper script with the CLI that it wraps. */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -8,7 +8,7 @@ import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
 
-e2e('the script of the packages shows the status as the program does', [], async (lab) => {
+e2e('the packaged weave wrapper script prints the same status as the CLI', [], async (lab) => {
   const [h1, h2] = switchedHosts(lab, 2).hosts as [Host, Host];
   const script = join(h1.folder, 'weave');
   writeFileSync(script, weaveCommand('echo the program:'), { mode: 0o755 });
@@ -39,12 +39,12 @@ e2e('the script of the packages shows the status as the program does', [], async
   ]) {
     assert.equal(await weave(words), await h1.weaveOk(...words), words.join(' '));
   }
-  // Whatever the script doesn't know is for the program, as is a router with another socket.
+  // The script delegates to the CLI for other commands, and for a router with a different socket.
   for (const words of [['status', 'npc'], ['status', '--output=json'], ['ps'], []]) {
     assert.equal(await weave(words), `${['the program:', ...words].join(' ')}\n`);
   }
   assert.equal(await weave(['status'], '/other'), 'the program: status\n');
-  // Only the program can format the summary for a terminal.
+  // Only the CLI can format the summary for a terminal.
   const onTerminal = ['script', '--quiet', '--command', `${script} status`, '/dev/null'];
   const { stdout } = await lab.exec(h1.netns, onTerminal, { env: { WEAVE_SOCKET: h1.socketPath } });
   assert.equal(stdout, 'the program: status\r\n');

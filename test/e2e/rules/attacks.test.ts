@@ -1,8 +1,9 @@
 /**
- * What a workload with all rights in its namespace can't do against `weave allow web db:5432`.
+ * Tries to bypass `weave allow web db:5432` from workloads that have root in their own namespaces.
  *
  *   web, near ── [h1] ── [h2] ── db, beside
  *                  └─ [h3] ─┘── far, a virtual machine
+ *
  *
  * @tools dhcp-clients iptables
  */
@@ -28,15 +29,15 @@ import { holdFor, waitFor } from '../../support/wait.js';
 const DB = 5432;
 const SSH = 22;
 
-interface Stage {
+interface Fixture {
   readonly hosts: readonly [Host, Host, Host];
   readonly web: Member;
   readonly db: Member;
-  /** On the hosts of web, of db, and on the third. */
-  readonly evils: readonly [Member, Member, Member];
+  /** One attacker on each host: web's, db's and the third. */
+  readonly attackers: readonly [Member, Member, Member];
 }
 
-/** A datagram as a frame. @param tags numbers of VLANs */
+/** Builds an Ethernet frame that carries a UDP datagram. `tags` are VLAN IDs. */
 function frame(
   macs: [string, string],
   [from, to]: [string, string],
@@ -56,7 +57,10 @@ function frame(
 }
 
 let marks = 0;
-/** What was sent before has arrived by then, if ever. */
+/**
+ * Waits for an allowed datagram to arrive, by which time earlier packets have been delivered or
+ * dropped.
+ */
 async function passes(from: Member, to: Member, port = DB): Promise<void> {
   const mark = `allowed ${++marks}`;
   await waitFor(`a datagram to ${to.ipv4}`, 10_000, () => {
@@ -72,80 +76,89 @@ const intrusions = ({ heard }: Station): string[] =>
 const isRefused = (from: Station, to: string, port: number): Promise<boolean> =>
   waitFor(`refusal of ${to}`, 10_000, async () => !(await from.reaches(to, port)));
 
-e2eOnOneStage<Stage>(
-  'attacks on rules',
+e2eOnOneStage<Fixture>(
+  'allow rules cannot be bypassed',
   async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
     for (const { netns } of hosts) lab.sysctl(netns, 'net/ipv4/ip_forward', '1');
-    // As on hosts without Docker: connections between workloads aren't tracked before the first rule.
+    // As on hosts without Docker, bridged connections are not tracked until the first rule is
+    // added.
     for (const key of ['iptables', 'ip6tables'])
       lab.sysctl(hosts[1].netns, `net/bridge/bridge-nf-call-${key}`, '0');
     await startNamed(hosts, { password: PASSWORD });
     const web = await Member.attach(hosts[0], ['web']);
     const db = await Member.attach(hosts[1], ['db'], [DB]);
-    const evils = await Promise.all(hosts.map((host) => Member.attach(host, ['evil'], [4000])));
-    return { hosts, web, db, evils: evils as [Member, Member, Member] };
+    const attackers = await Promise.all(hosts.map((host) => Member.attach(host, ['evil'], [4000])));
+    return { hosts, web, db, attackers: attackers as [Member, Member, Member] };
   },
   {
-    'the first rule ends open connections, also if the server speaks first': async ({
-      hosts,
-      web,
-      db,
-      evils,
-    }) => {
-      const [good, bad] = [web, evils[2]].map((one) => one.connect(db.ipv4, DB));
-      let echoed = '';
-      good?.on('data', (data) => (echoed += data));
-      await waitFor('connections', 5000, () => db.accepted.length === 2);
-      const text = await hosts[1].weaveOk('allow', 'web', `db:${DB}`);
-      assert.equal(
-        text,
-        `db now accepts only:\n  web -> db tcp/${DB}\nCurrently connected, but denied from now on: evil (port ${DB})\n`,
-      );
-      await changeRule(hosts[0], `web db:${DB}/udp`);
-      for (const socket of db.accepted) socket.write('news ');
-      await waitFor('news', 5000, () => echoed === 'news ');
-      bad?.write('intrusion');
-      good?.write('query');
-      await waitFor('the echo', 5000, () => echoed === 'news query');
-      await passes(web, db);
-      assert.deepEqual(db.accepted.map(({ bytesRead }) => bytesRead).sort(), [0, 5]);
-    },
+    'the first allow rule cuts off existing denied connections, even if the server sends first':
+      async ({ hosts, web, db, attackers }) => {
+        const [good, bad] = [web, attackers[2]].map((one) => one.connect(db.ipv4, DB));
+        let echoed = '';
+        good?.on('data', (data) => (echoed += data));
+        await waitFor('connections', 5000, () => db.accepted.length === 2);
+        const text = await hosts[1].weaveOk('allow', 'web', `db:${DB}`);
+        assert.equal(
+          text,
+          `db now accepts only:\n  web -> db tcp/${DB}\nCurrently connected, but denied from now on: evil (port ${DB})\n`,
+        );
+        await changeRule(hosts[0], `web db:${DB}/udp`);
+        for (const socket of db.accepted) socket.write('news ');
+        await waitFor('news', 5000, () => echoed === 'news ');
+        bad?.write('intrusion');
+        good?.write('query');
+        await waitFor('the echo', 5000, () => echoed === 'news query');
+        await passes(web, db);
+        assert.deepEqual(db.accepted.map(({ bytesRead }) => bytesRead).sort(), [0, 5]);
+      },
 
-    'a target still opens connections, and asks for names': async ({ hosts, db, evils }, lab) => {
-      for (const evil of evils) assert.ok(await db.reaches(evil.ipv6, 4000, 5000));
+    'a protected workload can still open connections and reach the DNS server': async (
+      { hosts, db, attackers },
+      lab,
+    ) => {
+      for (const attacker of attackers) assert.ok(await db.reaches(attacker.ipv6, 4000, 5000));
       const gateway = Member.of(hosts[1]).ipv4;
       assert.ok(await db.reaches(gateway, 53, 5000));
-      const large = await lab.exec(db.netns, ['ping', '-c1', '-W5', '-s', '4000', evils[0].ipv4]);
+      const large = await lab.exec(db.netns, [
+        'ping',
+        '-c1',
+        '-W5',
+        '-s',
+        '4000',
+        attackers[0].ipv4,
+      ]);
       assert.equal(large.code, 0, large.stdout);
     },
 
-    "an impostor with web's address gets nothing in, from any host": async (
-      { hosts, web, db, evils },
+    'packets that spoof an allowed source address are dropped, from any host': async (
+      { hosts, web, db, attackers },
       lab,
     ) => {
-      for (const evil of evils) {
+      for (const attacker of attackers) {
         const ips = { from: web.ipv4, to: db.ipv4 };
         for (const operation of [1, 2]) {
           const claim = arp(
-            { operation, macs: { from: evil.mac, to: db.mac }, ips },
+            { operation, macs: { from: attacker.mac, to: db.mac }, ips },
             Buffer.alloc(0),
           );
-          evil.sendFrame(ethernet({ from: evil.mac, to: BROADCAST }, EtherType.arp, claim));
+          attacker.sendFrame(ethernet({ from: attacker.mac, to: BROADCAST }, EtherType.arp, claim));
         }
         for (const way of ['ipv4', 'ipv6'] as const) {
           for (const tags of [[], [0], [0, 0]]) {
-            evil.sendFrame(
-              frame([evil.mac, db.mac], [web[way], db[way]], [999, DB], `${way} ${tags}`, tags),
+            attacker.sendFrame(
+              frame([attacker.mac, db.mac], [web[way], db[way]], [999, DB], `${way} ${tags}`, tags),
             );
           }
         }
-        evil.sendFrame(frame([web.mac, db.mac], [web.ipv4, db.ipv4], [999, DB], 'with its MAC'));
+        attacker.sendFrame(
+          frame([web.mac, db.mac], [web.ipv4, db.ipv4], [999, DB], 'with its MAC'),
+        );
       }
       await holdFor(300);
       assert.doesNotMatch(
         (await lab.exec(db.netns, ['ip', 'neigh', 'show', web.ipv4])).stdout,
-        new RegExp(evils.map(({ mac }) => mac).join('|')),
+        new RegExp(attackers.map(({ mac }) => mac).join('|')),
       );
       await passes(web, db);
       assert.deepEqual(intrusions(db), []);
@@ -154,7 +167,10 @@ e2eOnOneStage<Stage>(
       );
     },
 
-    'nor from another network of a host': async ({ hosts, web, db }, lab) => {
+    'spoofed packets routed in from an external network are dropped': async (
+      { hosts, web, db },
+      lab,
+    ) => {
       const [, , { netns }] = hosts;
       const outside = lab.addNetns('outside');
       lab.cable({ netns, device: 'lan' }, { netns: outside, device: 'eth0' }, 1500);
@@ -171,8 +187,12 @@ e2eOnOneStage<Stage>(
       assert.deepEqual(intrusions(db), []);
     },
 
-    "a question in db's name doesn't make way for an answer": async ({ web, db, evils }) => {
-      const [, beside, far] = evils;
+    'a spoofed request from the protected workload does not let replies through': async ({
+      web,
+      db,
+      attackers,
+    }) => {
+      const [, beside, far] = attackers;
       for (const [asker, helper] of [
         [far, beside],
         [beside, far],
@@ -191,95 +211,100 @@ e2eOnOneStage<Stage>(
       assert.deepEqual(intrusions(db), []);
     },
 
-    'other addresses of db, broadcasts and groups of all machines lead nowhere': async (
-      { hosts, web, db, evils },
+    'allow rules also cover secondary addresses, broadcasts and all-hosts multicast': async (
+      { hosts, web, db, attackers },
       lab,
     ) => {
       lab.ip(db.netns, ['addr add 10.36.0.250/24 dev ethwe']);
       const gateway = Member.of(hosts[1]);
-      for (const evil of evils) {
+      for (const attacker of attackers) {
         for (const to of ['10.36.0.250', '10.36.0.255', '255.255.255.255', '224.0.0.1']) {
           for (const mac of [db.mac, BROADCAST, gateway.mac]) {
-            evil.sendFrame(frame([evil.mac, mac], [evil.ipv4, to], [999, DB], to));
+            attacker.sendFrame(frame([attacker.mac, mac], [attacker.ipv4, to], [999, DB], to));
           }
         }
-        for (const to of [db.linkLocal, 'ff02::1']) evil.send(to, DB, to);
+        for (const to of [db.linkLocal, 'ff02::1']) attacker.send(to, DB, to);
       }
       gateway.send(db.ipv4, DB, 'its own host');
       await passes(web, db);
       assert.deepEqual(intrusions(db), []);
     },
 
-    "a host doesn't lend its address to workloads": async ({ hosts, web, db, evils }) => {
+    'a workload cannot use masquerading to pass as its allowed host': async ({
+      hosts,
+      web,
+      db,
+      attackers,
+    }) => {
       const h1 = Member.of(hosts[0]);
       await hosts[0].weaveOk('expose', `${h1.ipv4}/24`);
       await changeRule(hosts[0], 'host1 db');
       await passes(h1, db);
-      evils[0].sendFrame(
-        frame([evils[0].mac, h1.mac], ['203.0.113.9', db.ipv4], [999, DB], 'masqueraded'),
+      attackers[0].sendFrame(
+        frame([attackers[0].mac, h1.mac], ['203.0.113.9', db.ipv4], [999, DB], 'masqueraded'),
       );
       await passes(web, db);
       assert.deepEqual(intrusions(db), []);
       await changeRule(hosts[0], 'host1 db', 'remove');
     },
 
-    'a closed host is closed at all its addresses, but only to the overlay': async ({
-      hosts,
-      web,
-      evils,
-    }) => {
-      const [h1, , h3] = hosts;
-      const [host, other, evil] = [Member.of(h3, [SSH]), Member.of(h1), evils[2]];
-      const session = other.connect(host.ipv4, SSH);
-      await waitFor('a session', 5000, () => host.accepted.length === 1);
-      for (const place of [h3, h1]) {
-        const asked = await place.weave('allow', 'nobody', 'host3');
-        assert.equal(asked.code, 1);
+    'a protected host blocks overlay traffic to all of its addresses, but not underlay traffic':
+      async ({ hosts, web, attackers }) => {
+        const [h1, , h3] = hosts;
+        const [host, other, attacker] = [Member.of(h3, [SSH]), Member.of(h1), attackers[2]];
+        const session = other.connect(host.ipv4, SSH);
+        await waitFor('a session', 5000, () => host.accepted.length === 1);
+        for (const place of [h3, h1]) {
+          const asked = await place.weave('allow', 'nobody', 'host3');
+          assert.equal(asked.code, 1);
+          assert.match(
+            asked.stderr,
+            place === h3
+              ? /Currently connected: host1 \(port 22\)/
+              : /blocks all overlay traffic to host3/,
+          );
+        }
+        session.destroy();
+        await h3.weaveOk('allow', '--yes', 'nobody', 'host3');
+        await isRefused(other, host.ipv4, SSH);
+        for (const to of [
+          host.ipv4,
+          host.ipv6,
+          host.linkLocal,
+          '10.36.0.255',
+          '224.0.0.1',
+          ...h3.addresses,
+        ]) {
+          const from = to.startsWith('fe80')
+            ? attacker.linkLocal
+            : to.includes(':')
+              ? attacker.ipv6
+              : attacker.ipv4;
+          attacker.sendFrame(frame([attacker.mac, host.mac], [from, to], [999, SSH], to));
+        }
+        await changeRule(h3, 'web host3');
+        for (const tags of [[], [0], [0, 0]]) {
+          attacker.sendFrame(
+            frame([attacker.mac, host.mac], [web.ipv4, host.ipv4], [999, SSH], `${tags}`, tags),
+          );
+        }
+        await passes(web, host, SSH);
+        const admin = web.connect(host.ipv4, SSH);
+        await waitFor('another session', 5000, () => admin.readyState === 'open');
         assert.match(
-          asked.stderr,
-          place === h3
-            ? /Currently connected: host1 \(port 22\)/
-            : /blocks all overlay traffic to host3/,
+          (await h3.weave('allow', '--remove', 'web', 'host3')).stderr,
+          /web \(port 22\)/,
         );
-      }
-      session.destroy();
-      await h3.weaveOk('allow', '--yes', 'nobody', 'host3');
-      await isRefused(other, host.ipv4, SSH);
-      for (const to of [
-        host.ipv4,
-        host.ipv6,
-        host.linkLocal,
-        '10.36.0.255',
-        '224.0.0.1',
-        ...h3.addresses,
-      ]) {
-        const from = to.startsWith('fe80')
-          ? evil.linkLocal
-          : to.includes(':')
-            ? evil.ipv6
-            : evil.ipv4;
-        evil.sendFrame(frame([evil.mac, host.mac], [from, to], [999, SSH], to));
-      }
-      await changeRule(h3, 'web host3');
-      for (const tags of [[], [0], [0, 0]]) {
-        evil.sendFrame(
-          frame([evil.mac, host.mac], [web.ipv4, host.ipv4], [999, SSH], `${tags}`, tags),
-        );
-      }
-      await passes(web, host, SSH);
-      const admin = web.connect(host.ipv4, SSH);
-      await waitFor('another session', 5000, () => admin.readyState === 'open');
-      assert.match((await h3.weave('allow', '--remove', 'web', 'host3')).stderr, /web \(port 22\)/);
-      await changeRule(h3, 'web host3', 'remove');
-      assert.ok(await other.reaches(h3.address, SSH, 5000), 'its own network');
-      assert.ok(await evil.reaches(host.ipv4, 53, 5000), 'its name server');
-      assert.ok(await host.reaches(evils[0].ipv4, 4000, 5000), 'what it calls');
-      assert.deepEqual(intrusions(host), []);
-      await changeRule(h3, 'nobody host3', 'remove');
-    },
+        await changeRule(h3, 'web host3', 'remove');
+        assert.ok(await other.reaches(h3.address, SSH, 5000), 'its own network');
+        assert.ok(await attacker.reaches(host.ipv4, 53, 5000), 'its name server');
+        assert.ok(await host.reaches(attackers[0].ipv4, 4000, 5000), 'what it calls');
+        assert.deepEqual(intrusions(host), []);
+        await changeRule(h3, 'nobody host3', 'remove');
+      },
 
-    'a virtual machine is a target by the name it chooses, but no source': async (
-      { hosts, web, db, evils },
+    'a DHCP hostname matches a VM as a rule destination, but not as a source': async (
+      { hosts, web, db, attackers },
       lab,
     ) => {
       const [h1, , h3] = hosts;
@@ -289,11 +314,11 @@ e2eOnOneStage<Stage>(
       const listener = new Station(lab, machine.netns, [DB], 'eth0');
       const all = Array.from({ length: 254 }, (_, at) => `10.36.0.${at + 1}`);
       lab.ip(
-        evils[2].netns,
+        attackers[2].netns,
         all.map((to) => `neigh replace ${to} lladdr ${machine.mac} dev ethwe`),
       );
       const fire = setInterval(() => {
-        for (const to of all) evils[2].send(to, DB, 'early');
+        for (const to of all) attackers[2].send(to, DB, 'early');
       }, 50).unref();
       await waitFor(
         'its address',
@@ -304,9 +329,18 @@ e2eOnOneStage<Stage>(
       await waitFor('web at the machine', 10_000, () => web.reaches(address, DB));
       assert.deepEqual(intrusions(listener), []);
       await isRefused(listener, db.ipv4, DB);
-      // The allocator lets it hold whatever address it uses.
+      // IPAM lets a VM claim any address that it uses, so try web's address.
       lab.ip(machine.netns, [`addr add ${web.ipv4}/32 dev eth0`]);
-      await lab.exec(machine.netns, ['ping', '-c', '4', '-w', '4', '-I', web.ipv4, evils[1].ipv4]);
+      await lab.exec(machine.netns, [
+        'ping',
+        '-c',
+        '4',
+        '-w',
+        '4',
+        '-I',
+        web.ipv4,
+        attackers[1].ipv4,
+      ]);
       listener.sendFrame(frame([machine.mac, db.mac], [web.ipv4, db.ipv4], [999, DB], 'as web'));
       await passes(web, db);
       assert.deepEqual(intrusions(db), []);
@@ -315,8 +349,12 @@ e2eOnOneStage<Stage>(
       await waitFor('the confirmed machine at db', 10_000, () => listener.reaches(db.ipv4, DB));
     },
 
-    'trace, doctor and the page tell what is refused': async ({ hosts: [, h2], db, evils }) => {
-      await isRefused(evils[1], db.ipv4, DB);
+    'weave trace, weave doctor and the dashboard report denied connections': async ({
+      hosts: [, h2],
+      db,
+      attackers,
+    }) => {
+      await isRefused(attackers[1], db.ipv4, DB);
       const refused = await h2.weave('trace', 'evil', 'db', `${DB}`);
       assert.match(
         refused.stdout,

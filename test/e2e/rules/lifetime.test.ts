@@ -1,7 +1,9 @@
 /**
- * Rules hold from the first packet of a workload to the removal of the last rule.
+ * Tests that allow rules are enforced from a workload's first packet until the last rule is
+ * removed.
  *
  *   web, evil ── [h1] ── [h2] ── db, evil
+ *
  *
  * @tools dhcp-clients
  */
@@ -20,119 +22,135 @@ import { holdFor, waitFor } from '../../support/wait.js';
 const DB = '10.36.0.77';
 const PORT = 5432;
 
-/** Frames to all ports need no ARP, and arrive as soon as there is an interface. */
-function openFire(shooters: readonly Member[], targets: readonly string[]): () => void {
-  for (const { netns } of shooters) {
+/**
+ * Floods the targets with broadcast frames, which need no ARP and arrive as soon as an interface
+ * exists. Returns a function that stops the flood.
+ */
+function startFlood(senders: readonly Member[], targets: readonly string[]): () => void {
+  for (const { netns } of senders) {
     for (const to of targets) {
       runSync(['ip', '-n', netns, 'neigh', 'replace', to, 'lladdr', BROADCAST, 'dev', 'ethwe']);
     }
   }
   const timer = setInterval(() => {
-    for (const one of shooters) for (const to of targets) one.send(to, PORT, 'fire');
+    for (const one of senders) for (const to of targets) one.send(to, PORT, 'fire');
   }, 1).unref();
   return () => clearInterval(timer);
 }
 
-const hears = (from: Station, to: Station, address: string, text: string): Promise<boolean> =>
+const waitForDelivery = (
+  from: Station,
+  to: Station,
+  address: string,
+  text: string,
+): Promise<boolean> =>
   waitFor(`"${text}"`, 20_000, () => {
     from.send(address, PORT, text);
     return to.heard.has(text);
   });
 
-e2e('no packet gets into a new workload, nor into a host that boots', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 2);
-  const [h1, h2] = hosts as [Host, Host];
-  await startNamed(hosts, { password: PASSWORD });
-  const web = await Member.attach(h1, ['web']);
-  const [far, beside] = [await Member.attach(h1, ['evil']), await Member.attach(h2, ['evil'])];
-  const netns = lab.addNetns('db');
-  const db = new Station(lab, netns, [PORT]);
-  const host = Member.of(h2, [PORT]);
-  const start = () => h2.weaveOk('attach', `${DB}/24`, '--name', 'db', netns);
-  let ceaseFire = openFire([far, beside], [DB, host.ipv4]);
-  await start();
-  await waitFor('fire without rules', 5000, () => db.heard.has('fire') && host.heard.has('fire'));
-  ceaseFire();
-  await changeRule(h2, 'web db');
-  await changeRule(h2, 'web host2');
-  await hears(web, db, DB, 'ruled');
-  db.heard.clear();
-  host.heard.clear();
-  ceaseFire = openFire([far, beside], [DB, host.ipv4]);
-  for (let count = 0; count < searchSize(10, 50); count++) {
-    await h2.weaveOk('detach', netns);
+e2e(
+  'allow rules apply from the first packet after a workload is attached or its host reboots',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 2);
+    const [h1, h2] = hosts as [Host, Host];
+    await startNamed(hosts, { password: PASSWORD });
+    const web = await Member.attach(h1, ['web']);
+    const [far, beside] = [await Member.attach(h1, ['evil']), await Member.attach(h2, ['evil'])];
+    const netns = lab.addNetns('db');
+    const db = new Station(lab, netns, [PORT]);
+    const host = Member.of(h2, [PORT]);
+    const start = () => h2.weaveOk('attach', `${DB}/24`, '--name', 'db', netns);
+    let stopFlood = startFlood([far, beside], [DB, host.ipv4]);
     await start();
-    await hears(web, db, DB, `start ${count}`);
-  }
-  ceaseFire();
-  ceaseFire = openFire([far], [DB, host.ipv4]);
+    await waitFor('fire without rules', 5000, () => db.heard.has('fire') && host.heard.has('fire'));
+    stopFlood();
+    await changeRule(h2, 'web db');
+    await changeRule(h2, 'web host2');
+    await waitForDelivery(web, db, DB, 'ruled');
+    db.heard.clear();
+    host.heard.clear();
+    stopFlood = startFlood([far, beside], [DB, host.ipv4]);
+    for (let count = 0; count < searchSize(10, 50); count++) {
+      await h2.weaveOk('detach', netns);
+      await start();
+      await waitForDelivery(web, db, DB, `start ${count}`);
+    }
+    stopFlood();
+    stopFlood = startFlood([far], [DB, host.ipv4]);
 
-  // The kernel keeps the rules while no router runs, and the next one takes them over.
-  const options = { args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] };
-  await h2.stopRouter('SIGKILL');
-  await h2.startRouter(options);
-  await hears(web, db, DB, 'restarted');
+    // The rules stay in the kernel while the router is down, and the next router adopts them.
+    const options = { args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] };
+    await h2.stopRouter('SIGKILL');
+    await h2.startRouter(options);
+    await waitForDelivery(web, db, DB, 'restarted');
 
-  // Only the disk is left, and no other host could tell the rules.
-  await h2.stopRouter('SIGKILL');
-  await h1.stopRouter();
-  await lab.exec(h2.netns, [
-    'sh',
-    '-c',
-    'nft flush ruleset; ip -br link | grep -o "^\\(weave\\|vethwe[^@ ]*\\)" | xargs -n1 ip link del',
-  ]);
-  await h2.startRouter(options);
-  const again = await Member.attach(h2, ['evil2']);
-  const ceaseLocalFire = openFire([again], [DB, host.ipv4]);
-  await start();
-  await h1.startRouter({ ...options, peers: [] });
-  await hears(web, db, DB, 'booted');
-  await hears(web, host, host.ipv4, 'booted');
-  ceaseFire();
-  ceaseLocalFire();
-  assert.deepEqual([db.heard.has('fire'), host.heard.has('fire')], [false, false]);
-});
+    // Simulate a reboot with the other host down, so that the rules must be loaded from disk.
+    await h2.stopRouter('SIGKILL');
+    await h1.stopRouter();
+    await lab.exec(h2.netns, [
+      'sh',
+      '-c',
+      'nft flush ruleset; ip -br link | grep -o "^\\(weave\\|vethwe[^@ ]*\\)" | xargs -n1 ip link del',
+    ]);
+    await h2.startRouter(options);
+    const again = await Member.attach(h2, ['evil2']);
+    const stopLocalFlood = startFlood([again], [DB, host.ipv4]);
+    await start();
+    await h1.startRouter({ ...options, peers: [] });
+    await waitForDelivery(web, db, DB, 'booted');
+    await waitForDelivery(web, host, host.ipv4, 'booted');
+    stopFlood();
+    stopLocalFlood();
+    assert.deepEqual([db.heard.has('fire'), host.heard.has('fire')], [false, false]);
+  },
+);
 
-e2e('rules outlive their author, and the last one leaves nothing behind', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 3);
-  const [h1, h2, h3] = hosts as [Host, Host, Host];
-  await startNamed([h1, h2]);
-  const db = await Member.attach(h2, ['db'], [PORT]);
-  const state = async (): Promise<string> => {
-    const script = 'nft list tables | sort; ip -d link show weave | grep -o "nf_call_ip[^ ]* ."';
-    return (await lab.exec(h2.netns, ['sh', '-c', script])).stdout;
-  };
-  const before = await state();
-  assert.doesNotMatch(before, /weave-rules/);
-  await changeRule(h1, 'nobody db');
-  await waitFor('the tables', 5000, async () => (await state()).includes('weave-rules'));
-  await lab.exec(h2.netns, ['nft', 'flush', 'ruleset']);
-  await waitFor('their repair', 5000, async () => (await state()).includes('weave-rules'));
-  assert.equal(await Member.of(h2).reaches(db.ipv4, PORT), false);
-  await changeRule(h2, 'nobody db', 'remove');
-  await waitFor('the former state', 10_000, async () => {
-    assert.equal(await state(), before);
-    return true;
-  });
+e2e(
+  'allow rules outlive the host that added them, and removing the last one deletes their tables',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 3);
+    const [h1, h2, h3] = hosts as [Host, Host, Host];
+    await startNamed([h1, h2]);
+    const db = await Member.attach(h2, ['db'], [PORT]);
+    const state = async (): Promise<string> => {
+      const script = 'nft list tables | sort; ip -d link show weave | grep -o "nf_call_ip[^ ]* ."';
+      return (await lab.exec(h2.netns, ['sh', '-c', script])).stdout;
+    };
+    const before = await state();
+    assert.doesNotMatch(before, /weave-rules/);
+    await changeRule(h1, 'nobody db');
+    await waitFor('the tables', 5000, async () => (await state()).includes('weave-rules'));
+    await lab.exec(h2.netns, ['nft', 'flush', 'ruleset']);
+    await waitFor('their repair', 5000, async () => (await state()).includes('weave-rules'));
+    assert.equal(await Member.of(h2).reaches(db.ipv4, PORT), false);
+    await changeRule(h2, 'nobody db', 'remove');
+    await waitFor('the former state', 10_000, async () => {
+      assert.equal(await state(), before);
+      return true;
+    });
 
-  await changeRule(h1, 'web db:5432');
-  await waitFor('the rule', 5000, async () => (await h2.weaveOk('allow')).includes('web -> db'));
-  await h1.weaveOk('reset');
-  assert.equal((await lab.exec(h1.netns, ['nft', 'list', 'tables'])).stdout, '');
-  await h3.startRouter({ args: [...NAMED_ARGS, '--no-dns'], peers: [h2.address] });
-  const told = 'web -> db tcp/5432\nNot enforced on: host3 (DNS is disabled)\n';
-  for (const host of [h3, h2]) {
-    await waitFor('the rule at a newcomer', 20_000, async () =>
-      (await host.weaveOk('allow')).startsWith(told),
-    );
-  }
-  assert.match(await h2.weaveOk('status'), /Not enforced: host3/);
-});
+    await changeRule(h1, 'web db:5432');
+    await waitFor('the rule', 5000, async () => (await h2.weaveOk('allow')).includes('web -> db'));
+    await h1.weaveOk('reset');
+    assert.equal((await lab.exec(h1.netns, ['nft', 'list', 'tables'])).stdout, '');
+    await h3.startRouter({ args: [...NAMED_ARGS, '--no-dns'], peers: [h2.address] });
+    const expected = 'web -> db tcp/5432\nNot enforced on: host3 (DNS is disabled)\n';
+    for (const host of [h3, h2]) {
+      await waitFor('the rule at a newcomer', 20_000, async () =>
+        (await host.weaveOk('allow')).startsWith(expected),
+      );
+    }
+    assert.match(await h2.weaveOk('status'), /Not enforced: host3/);
+  },
+);
 
-e2e('a virtual machine that starts while no router runs has its rules', [], async (lab) => {
+e2e('allow rules apply to a VM that starts while the router is down', [], async (lab) => {
   const [host] = switchedHosts(lab, 1).hosts as [Host];
   await startNamed([host]);
-  const [web, evil] = [await Member.attach(host, ['web']), await Member.attach(host, ['evil'])];
+  const [web, attacker] = [await Member.attach(host, ['web']), await Member.attach(host, ['evil'])];
   const machine = new VirtualMachine(host, 'vm', 1);
   const db = new Station(lab, machine.netns, [PORT], 'eth0');
   const configure = () => lab.ip(machine.netns, [`addr add ${DB}/24 dev eth0`]);
@@ -142,19 +160,19 @@ e2e('a virtual machine that starts while no router runs has its rules', [], asyn
     db.send(web.ipv4, PORT, 'hello');
     return (await host.weaveOk('ps')).includes(DB);
   });
-  // `ps` looks into the namespace, so it shows the address before the machine holds it.
+  // `weave ps` can show the address before IPAM has recorded the VM's claim.
   await waitFor('the claim', 10_000, async () => {
     return (await host.api('GET', '/ip')).body.includes(DB);
   });
   await host.weaveOk('dns-add', DB, '-h', 'db.weave.local');
   await changeRule(host, 'web db');
   await host.stopRouter();
-  const ceaseFire = openFire([evil], [DB]);
+  const stopFlood = startFlood([attacker], [DB]);
   machine.switchOff();
   machine.switchOn();
   configure();
-  await hears(web, db, DB, 'started');
+  await waitForDelivery(web, db, DB, 'started');
   await holdFor(200);
-  ceaseFire();
+  stopFlood();
   assert.deepEqual([...db.heard], ['started']);
 });

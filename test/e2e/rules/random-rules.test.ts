@@ -1,7 +1,7 @@
 /**
- * Random sets of rules: three hosts decide as the model of network policies does, which shares with
- * them only the text of single rules. Each workload and host tries each other one, by TCP and UDP,
- * over IPv4, IPv6 and link-local addresses.
+ * Applies random allow rules on three hosts, and compares the results with the network policy
+ * model, which is implemented independently. Every workload and host probes every other over TCP
+ * and UDP, using IPv4, IPv6 and link-local addresses.
  *
  *   web, app ── [h1] ── [h2] ── web, db        db and app are also called shop
  *                 └─ [h3] ─┘── cache
@@ -25,7 +25,7 @@ import { holdFor, waitFor } from '../../support/wait.js';
 const PORTS = [80, 85];
 const NAMES = ['web', 'db', 'app', 'shop', 'cache', 'host1', 'host3', 'nothing'];
 const NETWORKS = ['10.36.0.0/26', '10.36.0.128/25', '10.36.0.0/30'];
-const TWINS = new Ipv6Twins(defaultIpv6Range(parseCidr('10.36.0.0/24')));
+const DERIVED_IPV6 = new Ipv6Twins(defaultIpv6Range(parseCidr('10.36.0.0/24')));
 const PORT_TEXTS = {
   '': null,
   ':80': ['TCP', 80, 80],
@@ -54,10 +54,17 @@ const called = (key: string): Selector => ({
 function peersOf(from: string): Peer[] | null {
   if (from === 'any') return null;
   if (!from.includes('/')) return [{ kind: 'pods', namespaces: null, pods: called(from) }];
-  return TWINS.complete([parseCidr(from)]).map((cidr) => ({ kind: 'block', cidr, except: [] }));
+  return DERIVED_IPV6.complete([parseCidr(from)]).map((cidr) => ({
+    kind: 'block',
+    cidr,
+    except: [],
+  }));
 }
 
-/** Each member is a pod with a label for each name, each rule a policy. */
+/**
+ * Builds the reference model: each member becomes a pod with one label per name, and each rule
+ * becomes a policy.
+ */
 function modelOf(members: readonly Named[], rules: readonly Rule[]) {
   const cluster = new Cluster();
   const ports = members.map(([, { ipv4, ipv6, linkLocal }], at) => ({
@@ -100,8 +107,11 @@ function modelOf(members: readonly Named[], rules: readonly Rule[]) {
   return compile(cluster, 'all', { allowMulticast: true });
 }
 
-/** A target gets no answers at its link-local address, so TCP isn't tried from there. */
-const WAYS = [
+/**
+ * Address types and protocols to probe. Link-local TCP is omitted, because a protected workload
+ * cannot receive replies at that address.
+ */
+const PROBE_KINDS = [
   ['ipv4', 'TCP'],
   ['ipv4', 'UDP'],
   ['ipv6', 'TCP'],
@@ -109,84 +119,88 @@ const WAYS = [
   ['linkLocal', 'UDP'],
 ] as const satisfies readonly (readonly [string, Protocol])[];
 
-e2eOnEitherPath('three hosts decide as the model does', [], async (lab, t) => {
-  const { hosts } = switchedHosts(lab, 3);
-  const [h1, h2, h3] = hosts as [Host, Host, Host];
-  await startNamed(hosts, { password: PASSWORD });
-  const members: Named[] = [h1, h3].map((host) => [[host.nickname], Member.of(host, PORTS)]);
-  const places = [
-    [h1, 'web'],
-    [h1, 'app shop'],
-    [h2, 'web'],
-    [h2, 'db shop'],
-    [h3, 'cache'],
-  ] as const;
-  for (const [host, text] of places) {
-    members.push([text.split(' '), await Member.attach(host, text.split(' '), PORTS)]);
-  }
-  const trials = members.flatMap(([, source]) =>
-    members.flatMap(([, target]) =>
-      (source === target ? [] : WAYS).flatMap(([way, protocol]) =>
-        PORTS.map((port) => ({
-          source,
-          target,
-          from: source[way] as Ip,
-          to: target[way] as Ip,
-          protocol,
-          port,
-        })),
-      ),
-    ),
-  );
-  let round = 0;
-  /** @returns what went otherwise than expected. */
-  const probe = async (expected: readonly boolean[]): Promise<string[]> => {
-    const name = ++round;
-    const sockets = trials.map(({ source, to, protocol, port }, at) =>
-      protocol === 'TCP' ? source.connect(to, port) : source.send(to, port, `${name} ${at}`),
-    );
-    const passed = (): boolean[] => {
-      const heard = new Map(members.map(([, member]) => [member, member.heard]));
-      return trials.map(
-        ({ target }, at) =>
-          sockets[at]?.readyState === 'open' || heard.get(target)?.has(`${name} ${at}`) === true,
-      );
-    };
-    for (let waitedMs = 0; waitedMs < 500; waitedMs += 20) {
-      if (passed().every((hasPassed, at) => hasPassed || !expected[at])) break;
-      await holdFor(20);
+e2eOnEitherPath(
+  'three hosts enforce random allow rules as the reference model predicts',
+  [],
+  async (lab, t) => {
+    const { hosts } = switchedHosts(lab, 3);
+    const [h1, h2, h3] = hosts as [Host, Host, Host];
+    await startNamed(hosts, { password: PASSWORD });
+    const members: Named[] = [h1, h3].map((host) => [[host.nickname], Member.of(host, PORTS)]);
+    const places = [
+      [h1, 'web'],
+      [h1, 'app shop'],
+      [h2, 'web'],
+      [h2, 'db shop'],
+      [h3, 'cache'],
+    ] as const;
+    for (const [host, text] of places) {
+      members.push([text.split(' '), await Member.attach(host, text.split(' '), PORTS)]);
     }
-    await holdFor(50);
-    const wrong = passed().flatMap((hasPassed, at) =>
-      hasPassed === expected[at] ? [] : (trials[at] ?? []),
+    const probes = members.flatMap(([, source]) =>
+      members.flatMap(([, target]) =>
+        (source === target ? [] : PROBE_KINDS).flatMap(([way, protocol]) =>
+          PORTS.map((port) => ({
+            source,
+            target,
+            from: source[way] as Ip,
+            to: target[way] as Ip,
+            protocol,
+            port,
+          })),
+        ),
+      ),
     );
-    for (const socket of sockets)
-      socket?.readyState === 'open' ? socket.resetAndDestroy() : socket?.destroy();
-    return wrong.map(({ from, to, protocol, port }) => `${from} > ${to} ${protocol} ${port}`);
-  };
-  const sets = fc.sample(fc.uniqueArray(rule, { minLength: 1, maxLength: 5, selector: textOf }), {
-    seed: 53,
-    numRuns: searchSize(12, 200),
-  });
-  let [before, refused]: [readonly string[], number] = [[], 0];
-  for (const [at, rules] of [[], ...sets, []].entries()) {
-    const texts = rules.map(textOf);
-    const host = hosts[at % hosts.length] as Host;
-    for (const text of texts) if (!before.includes(text)) await changeRule(host, text);
-    for (const text of before) if (!texts.includes(text)) await changeRule(host, text, 'remove');
-    before = texts;
-    const model = modelOf(members, rules);
-    const expected = trials.map((trial) => passes(model, 'ingress', trial));
-    refused += expected.filter((isAllowed) => !isAllowed).length;
-    await waitFor(`agreement on ${texts.join(', ')}`, 10_000, async () => {
-      assert.deepEqual((await probe(expected)).slice(0, 10), []);
-      return true;
+    let round = 0;
+    /** Sends every probe, and returns those whose result differs from the expected one. */
+    const probe = async (expected: readonly boolean[]): Promise<string[]> => {
+      const name = ++round;
+      const sockets = probes.map(({ source, to, protocol, port }, at) =>
+        protocol === 'TCP' ? source.connect(to, port) : source.send(to, port, `${name} ${at}`),
+      );
+      const passed = (): boolean[] => {
+        const heard = new Map(members.map(([, member]) => [member, member.heard]));
+        return probes.map(
+          ({ target }, at) =>
+            sockets[at]?.readyState === 'open' || heard.get(target)?.has(`${name} ${at}`) === true,
+        );
+      };
+      for (let waitedMs = 0; waitedMs < 500; waitedMs += 20) {
+        if (passed().every((hasPassed, at) => hasPassed || !expected[at])) break;
+        await holdFor(20);
+      }
+      await holdFor(50);
+      const wrong = passed().flatMap((hasPassed, at) =>
+        hasPassed === expected[at] ? [] : (probes[at] ?? []),
+      );
+      for (const socket of sockets)
+        socket?.readyState === 'open' ? socket.resetAndDestroy() : socket?.destroy();
+      return wrong.map(({ from, to, protocol, port }) => `${from} > ${to} ${protocol} ${port}`);
+    };
+    const sets = fc.sample(fc.uniqueArray(rule, { minLength: 1, maxLength: 5, selector: textOf }), {
+      seed: 53,
+      numRuns: searchSize(12, 200),
     });
-  }
-  for (const log of lab.logs())
-    assert.doesNotMatch(readFileSync(log, 'utf8'), /failed to apply nftables rules/);
-  assert.ok(refused > sets.length * 20, `only ${refused} were refused`);
-  t.diagnostic(
-    `${sets.length} sets, ${trials.length} trials each, ${refused} refused, ${round} rounds`,
-  );
-});
+    let [before, refused]: [readonly string[], number] = [[], 0];
+    for (const [at, rules] of [[], ...sets, []].entries()) {
+      const texts = rules.map(textOf);
+      const host = hosts[at % hosts.length] as Host;
+      for (const text of texts) if (!before.includes(text)) await changeRule(host, text);
+      for (const text of before) if (!texts.includes(text)) await changeRule(host, text, 'remove');
+      before = texts;
+      const model = modelOf(members, rules);
+      const expected = probes.map((trial) => passes(model, 'ingress', trial));
+      refused += expected.filter((isAllowed) => !isAllowed).length;
+      await waitFor(`agreement on ${texts.join(', ')}`, 10_000, async () => {
+        assert.deepEqual((await probe(expected)).slice(0, 10), []);
+        return true;
+      });
+    }
+    for (const log of lab.logs())
+      assert.doesNotMatch(readFileSync(log, 'utf8'), /failed to apply nftables rules/);
+    assert.ok(refused > sets.length * 20, `only ${refused} were refused`);
+    t.diagnostic(
+      `${sets.length} sets, ${probes.length} trials each, ${refused} refused, ${round} rounds`,
+    );
+  },
+);

@@ -1,5 +1,6 @@
 /**
- * `weave route add`: a LAN behind two gateways, a host elsewhere, and one with an equal LAN.
+ * Tests `weave route add` with a LAN behind two gateways, a remote host, and a host whose own LAN
+ * uses the same subnet.
  *
  *   printer 192.168.1.9 ── LAN ─┬─ .1 [h1] ─┬─ underlay ─┬─ [h3] ── web, app
  *                               └─ .2 [h2] ─┘            └─ [h4] .4 ── its own 192.168.1.9
@@ -17,7 +18,7 @@ const LAN = '192.168.1.0/24';
 const PRINTER = '192.168.1.9';
 const IPP = 631;
 
-/** It knows no route. */
+/** Creates a LAN attached to these hosts, with a printer that has no route to the overlay. */
 function printerBehind(lab: Lab, label: string, hosts: readonly Host[]): Station {
   const netns = lab.addNetns(label);
   lab.ip(netns, ['link add lan type bridge', `addr add ${PRINTER}/24 dev lan`, 'link set lan up']);
@@ -29,7 +30,7 @@ function printerBehind(lab: Lab, label: string, hosts: readonly Host[]): Station
   return new Station(lab, netns, [IPP], 'lan');
 }
 
-/** @returns the address from which the printer was called. */
+/** Sends data to the printer, and returns the source address that it saw. */
 async function print(from: Station, printer: Station): Promise<string> {
   await waitFor('the printer', 20_000, () => from.reaches(PRINTER, IPP));
   const socket = from.connect(PRINTER, IPP);
@@ -42,93 +43,106 @@ async function print(from: Station, printer: Station): Promise<string> {
   return printer.callers[index] ?? '';
 }
 
-e2eOnBothPaths('all reach a LAN through one of its gateways', [], async (lab) => {
-  const { hosts } = switchedHosts(lab, 4);
-  const [h1, h2, h3, h4] = hosts as [Host, Host, Host, Host];
-  const [printer, other] = [printerBehind(lab, 'lan', [h1, h2]), printerBehind(lab, 'own', [h4])];
-  for (const host of hosts) lab.sysctl(host.netns, 'net/ipv4/ip_forward', host === h1 ? '0' : '1');
-  await startNamed(hosts, { password: PASSWORD });
-  h3.givesGateway = true;
-  const [web, app] = [await Member.attach(h3, ['web']), await Member.attach(h3, ['app'])];
-  const refusal = async (network: string) => (await h1.weave('route', 'add', network)).stderr;
-  assert.match(await refusal(LAN), /sysctl -w net.ipv4.ip_forward=1/);
-  lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
-  assert.match(await refusal('0.0.0.0/0'), /default route/);
-  assert.match(await refusal('10.0.0.0/8'), /overlaps the overlay/);
-  assert.match(await refusal('192.168.2.0/24'), /has no route to/);
-  assert.equal(await h3.weaveOk('route'), 'No routes are advertised.\n');
+e2eOnBothPaths(
+  'hosts and workloads reach an advertised LAN, and fail over between its gateways',
+  [],
+  async (lab) => {
+    const { hosts } = switchedHosts(lab, 4);
+    const [h1, h2, h3, h4] = hosts as [Host, Host, Host, Host];
+    const [printer, other] = [printerBehind(lab, 'lan', [h1, h2]), printerBehind(lab, 'own', [h4])];
+    for (const host of hosts)
+      lab.sysctl(host.netns, 'net/ipv4/ip_forward', host === h1 ? '0' : '1');
+    await startNamed(hosts, { password: PASSWORD });
+    h3.givesGateway = true;
+    const [web, app] = [await Member.attach(h3, ['web']), await Member.attach(h3, ['app'])];
+    const refusal = async (network: string) => (await h1.weave('route', 'add', network)).stderr;
+    assert.match(await refusal(LAN), /sysctl -w net.ipv4.ip_forward=1/);
+    lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
+    assert.match(await refusal('0.0.0.0/0'), /default route/);
+    assert.match(await refusal('10.0.0.0/8'), /overlaps the overlay/);
+    assert.match(await refusal('192.168.2.0/24'), /has no route to/);
+    assert.equal(await h3.weaveOk('route'), 'No routes are advertised.\n');
 
-  await h1.weaveOk('route', 'add', LAN);
-  await h2.weaveOk('route', 'add', LAN);
-  const told =
-    `All hosts and their workloads reach ${LAN} through host1, falling back to host2.\n` +
-    `host4 uses its own route to ${LAN} instead.\n`;
-  await waitFor('the list', 5000, async () => (await h3.weaveOk('route')) === told);
-  assert.equal(await print(web, printer), '192.168.1.1');
-  assert.equal(await print(Member.of(h3), printer), '192.168.1.1');
-  assert.equal(await print(Member.of(h4), other), '192.168.1.4');
+    await h1.weaveOk('route', 'add', LAN);
+    await h2.weaveOk('route', 'add', LAN);
+    const expected =
+      `All hosts and their workloads reach ${LAN} through host1, falling back to host2.\n` +
+      `host4 uses its own route to ${LAN} instead.\n`;
+    await waitFor('the list', 5000, async () => (await h3.weaveOk('route')) === expected);
+    assert.equal(await print(web, printer), '192.168.1.1');
+    assert.equal(await print(Member.of(h3), printer), '192.168.1.1');
+    assert.equal(await print(Member.of(h4), other), '192.168.1.4');
 
-  // The gateway judges workloads by their own addresses.
-  await h1.weaveOk('dns-add', PRINTER, '-h', 'printer.weave.local');
-  await changeRule(h3, `web printer:${IPP}`);
-  await waitFor('a refusal', 10_000, async () => !(await app.reaches(PRINTER, IPP)));
-  assert.equal(await print(web, printer), '192.168.1.1');
-  await changeRule(h3, `web printer:${IPP}`, 'remove');
+    // The gateway applies allow rules to the workload's address, before masquerading.
+    await h1.weaveOk('dns-add', PRINTER, '-h', 'printer.weave.local');
+    await changeRule(h3, `web printer:${IPP}`);
+    await waitFor('a refusal', 10_000, async () => !(await app.reaches(PRINTER, IPP)));
+    assert.equal(await print(web, printer), '192.168.1.1');
+    await changeRule(h3, `web printer:${IPP}`, 'remove');
 
-  await h1.stopRouter('SIGKILL');
-  lab.ip(h1.netns, ['link set eth0 down']);
-  assert.equal(await print(web, printer), '192.168.1.2');
-  lab.ip(h2.netns, ['link set lan down']);
-  await waitFor('its withdrawal', 10_000, async () =>
-    (await h3.weaveOk('route')).startsWith('No routes'),
-  );
-  assert.match(
-    await h2.weaveOk('status'),
-    /not offering a route to 192.168.1.0\/24: this host has no route/,
-  );
-  lab.ip(h2.netns, ['link set lan up']);
-  await print(app, printer);
+    await h1.stopRouter('SIGKILL');
+    lab.ip(h1.netns, ['link set eth0 down']);
+    assert.equal(await print(web, printer), '192.168.1.2');
+    lab.ip(h2.netns, ['link set lan down']);
+    await waitFor('its withdrawal', 10_000, async () =>
+      (await h3.weaveOk('route')).startsWith('No routes'),
+    );
+    assert.match(
+      await h2.weaveOk('status'),
+      /not offering a route to 192.168.1.0\/24: this host has no route/,
+    );
+    lab.ip(h2.netns, ['link set lan up']);
+    await print(app, printer);
 
-  await h3.weaveOk('reset');
-  const left = await lab.exec(h3.netns, ['sh', '-c', 'ip rule; ip route show table all']);
-  assert.doesNotMatch(left.stdout, /192\.168|2235\d/);
-});
+    await h3.weaveOk('reset');
+    const left = await lab.exec(h3.netns, ['sh', '-c', 'ip rule; ip route show table all']);
+    assert.doesNotMatch(left.stdout, /192\.168|2235\d/);
+  },
+);
 
-e2e('the underlay may lie in the routed network', [], async (lab) => {
-  const { hosts, gatewayNetns } = routedHosts(lab, { underlay: '4' });
-  const [h1, h2] = hosts;
-  lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
-  lab.sysctl(h2.netns, 'net/ipv4/conf/all/rp_filter', '1');
-  await startNamed(hosts, { password: PASSWORD });
-  const network = h1.address.replace(/\d+$/, '0/24');
-  const neighbour = /via (\S+)/.exec((await lab.exec(h1.netns, ['ip', 'route'])).stdout)?.[1] ?? '';
-  const [router, far] = [new Station(lab, gatewayNetns, [IPP], 'left'), Member.of(h2, [22])];
-  await h1.weaveOk('route', 'add', network);
-  await waitFor('a call from the gateway', 10_000, async () => {
-    await far.reaches(neighbour, IPP);
-    return router.callers.includes(h1.address);
-  });
-  assert.ok(await Member.of(h1).reaches(h2.address, 22, 5000), 'an administrator in that network');
-  // New connections of the mesh, too.
-  await h2.stopRouter();
-  await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });
-  await h2.waitEstablished(h1);
-  await waitFor('the route', 10_000, () => far.reaches(neighbour, IPP));
-  const way = await lab.exec(h2.netns, [
-    'ip',
-    'route',
-    'get',
-    h1.address,
-    'ipproto',
-    'udp',
-    'dport',
-    '6783',
-  ]);
-  assert.match(way.stdout, /dev eth0/);
-  await h1.weaveOk('route', 'remove', network);
-  await waitFor(
-    'no rules',
-    10_000,
-    async () => !/2235[12]/.test((await lab.exec(h2.netns, ['ip', 'rule'])).stdout),
-  );
-});
+e2e(
+  'a subnet route can include the underlay network without breaking the mesh',
+  [],
+  async (lab) => {
+    const { hosts, gatewayNetns } = routedHosts(lab, { underlay: '4' });
+    const [h1, h2] = hosts;
+    lab.sysctl(h1.netns, 'net/ipv4/ip_forward', '1');
+    lab.sysctl(h2.netns, 'net/ipv4/conf/all/rp_filter', '1');
+    await startNamed(hosts, { password: PASSWORD });
+    const network = h1.address.replace(/\d+$/, '0/24');
+    const neighbour =
+      /via (\S+)/.exec((await lab.exec(h1.netns, ['ip', 'route'])).stdout)?.[1] ?? '';
+    const [router, far] = [new Station(lab, gatewayNetns, [IPP], 'left'), Member.of(h2, [22])];
+    await h1.weaveOk('route', 'add', network);
+    await waitFor('a call from the gateway', 10_000, async () => {
+      await far.reaches(neighbour, IPP);
+      return router.callers.includes(h1.address);
+    });
+    assert.ok(
+      await Member.of(h1).reaches(h2.address, 22, 5000),
+      'an administrator in that network',
+    );
+    // New mesh connections also stay on the underlay.
+    await h2.stopRouter();
+    await h2.startRouter({ args: NAMED_ARGS, password: PASSWORD, peers: [h1.address] });
+    await h2.waitEstablished(h1);
+    await waitFor('the route', 10_000, () => far.reaches(neighbour, IPP));
+    const way = await lab.exec(h2.netns, [
+      'ip',
+      'route',
+      'get',
+      h1.address,
+      'ipproto',
+      'udp',
+      'dport',
+      '6783',
+    ]);
+    assert.match(way.stdout, /dev eth0/);
+    await h1.weaveOk('route', 'remove', network);
+    await waitFor(
+      'no rules',
+      10_000,
+      async () => !/2235[12]/.test((await lab.exec(h2.netns, ['ip', 'rule'])).stdout),
+    );
+  },
+);
