@@ -72,10 +72,10 @@ e2eOnEitherPath(
       new RegExp(`^default via ${gateway} dev eth0`),
     );
     // The bridge has been exposed as the gateway, so it responds to pings.
-    await waitFor('answer of the gateway', DEADLINE_MS, () => reaches(h1, p1, gateway));
+    await waitFor('reply from the gateway', DEADLINE_MS, () => reaches(h1, p1, gateway));
     assert.deepEqual(await one.ok('ADD', p1), added, 'the same again');
     const other = addressOf(await two.ok('ADD', p2));
-    await waitFor('answer of the other host', DEADLINE_MS, () => reaches(h1, p1, other));
+    await waitFor('reply from the other host', DEADLINE_MS, () => reaches(h1, p1, other));
     assert.match(await portsOf(h1), /hairpin on/);
 
     await one.ok('CHECK', p1, { prevResult: added });
@@ -307,7 +307,7 @@ e2e(
     assert.deepEqual(added.routes, routes);
     assert.match(await inPod(h1, p1, 'ip', '-6', 'route'), /^default via fd77::1 dev eth0/m);
     for (const gateway of ['10.77.0.1', 'fd77::1']) {
-      await waitFor(`answer of ${gateway}`, DEADLINE_MS, () => reaches(h1, p1, gateway));
+      await waitFor(`reply from ${gateway}`, DEADLINE_MS, () => reaches(h1, p1, gateway));
     }
     const files = (): string[] =>
       readdirSync(join(dataDir, 'weave')).filter((n) => /^10\./.test(n));

@@ -41,7 +41,7 @@ e2e(
       await startMesh([h1, h2], { args: ARGS });
       const [a, b] = [await one.start('a'), await two.start('b')];
       assert.deepEqual([await allocatedAddresses(h1), await allocatedAddresses(h2)], [[a], [b]]);
-      await waitFor('answer of the other host', DEADLINE_MS, () => one.reaches('a', b));
+      await waitFor('reply from the other host', DEADLINE_MS, () => one.reaches('a', b));
 
       // Containers keep running when the router is killed, and the new router recovers their state.
       await h1.stopRouter('SIGKILL');
@@ -53,7 +53,7 @@ e2e(
       const more = await Promise.all(names.map((name) => one.start(name)));
       assert.equal(new Set([a, b, ...more]).size, CONCURRENT_CONTAINERS + 2, 'no address twice');
       assert.deepEqual(await allocatedAddresses(h1), [a, ...more].sort());
-      await waitFor('answer of a new one', DEADLINE_MS, () => two.reaches('b', more[0] as string));
+      await waitFor('reply from a new one', DEADLINE_MS, () => two.reaches('b', more[0] as string));
 
       // Removal releases the address even if the container was killed or the router is down.
       await one.ok('kill', '-s', 'KILL', 'c0');

@@ -165,7 +165,7 @@ e2e(
       ];
       const more = ['--address=/www.example/192.0.2.80', '--pid-file=', '--user=root'];
       const server = lab.start(host.netns, ['dnsmasq', ...options, ...more], { label: 'dnsmasq' });
-      await waitFor('answer of dnsmasq', DEADLINE_MS, async () => {
+      await waitFor('reply from dnsmasq', DEADLINE_MS, async () => {
         const answers = await digShort(lab, host.netns, host.address, 'www.example');
         return `${answers}` === '192.0.2.80';
       });

@@ -53,7 +53,7 @@ e2e(
     writeFileSync(resolvConf, `${others}nameserver ${RESOLVERS[0]}\n`);
     await h1.startRouter({ args: [LISTEN, '--resolv-conf', resolvConf] });
     const ask = (...words: string[]) => digShort(lab, h1.netns, '127.0.0.1', ...words);
-    await waitFor('answer of a resolver', 10_000, async () => {
+    await waitFor('reply from a resolver', 10_000, async () => {
       return `${await ask('www.example', '+time=4')}` === '192.0.2.80';
     });
     assert.deepEqual(await ask('www.example', '+tcp', '+time=4'), ['192.0.2.80']);
@@ -68,7 +68,7 @@ e2e(
     assert.equal(await h1.weaveOk('report', '-f', upstream), `["198.51.100.99","${RESOLVERS[0]}"]`);
     // Weave Net 2 smoke test 290: changes to resolv.conf take effect within 5 s.
     writeFileSync(resolvConf, `nameserver ${RESOLVERS[1]}\n`);
-    await waitFor('answer of the new resolver', 5_000, async () => {
+    await waitFor('reply from the new resolver', 5_000, async () => {
       return `${await ask('www.example')}` === '192.0.2.81';
     });
     writeFileSync(resolvConf, '');
@@ -90,7 +90,7 @@ e2e(
     writeFileSync(back, `nameserver ${h1.address}\n`);
     await h2.startRouter({ args: [LISTEN, '--resolv-conf', back] });
     await h1.startRouter({ args: [LISTEN, '--resolv-conf', resolvConf] });
-    await waitFor('circle found', 5_000, async () => {
+    await waitFor('loop detection', 5_000, async () => {
       return /forwards queries back/.test(
         await h1.weaveOk('report', '-f', '{{.WeaveNet.Warnings}}'),
       );

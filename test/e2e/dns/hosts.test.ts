@@ -32,7 +32,7 @@ function addressOf(host: Host, name: string): Promise<string> {
 }
 
 async function expectPing(host: Host, address: string): Promise<void> {
-  await waitFor(`answer of ${address} to ${host.label}`, DEADLINE_MS, async () => {
+  await waitFor(`reply from ${address} to ${host.label}`, DEADLINE_MS, async () => {
     return (await host.lab.exec(host.netns, ['ping', '-c1', '-W1', address])).code === 0;
   });
 }

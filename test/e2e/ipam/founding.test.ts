@@ -48,7 +48,7 @@ e2e(
     await h1.weaveOk('connect', h2.address);
     await Promise.all([h1.waitEstablished(h2), h2.waitEstablished(h1)]);
     const metMs = performance.now();
-    await waitFor('one division', 30_000, async () => {
+    await waitFor('a single ring', 30_000, async () => {
       const [ours, theirs] = await Promise.all([sharesOn(h1), sharesOn(h2)]);
       return JSON.stringify(ours.sort(byPeer)) === JSON.stringify(theirs.sort(byPeer));
     });

@@ -47,7 +47,7 @@ e2e(
     const exposed = (await h1.weaveOk('expose')).trim();
     assert.equal(exposed, '10.36.0.2');
     assert.equal((await h1.weaveOk('expose')).trim(), exposed, 'the same again');
-    await waitFor('answer of the host', 5_000, () => w1.reaches(exposed));
+    await waitFor('reply from the host', 5_000, () => w1.reaches(exposed));
     // The address stays allocated while it is still exposed with another prefix length.
     await h1.weaveOk('expose', `${exposed}/16`);
     await h1.weaveOk('hide', `${exposed}/16`);

@@ -40,7 +40,7 @@ e2e(
     // reported.
     const far = await Workload.join(h2, 'far');
     const isLeftOut = !taken.includes(far.address);
-    await waitFor('word about it', 30_000, async () => {
+    await waitFor('the warning', 30_000, async () => {
       const found = (await findings(h2)).join('\n');
       return /MAC .* is using it|in use twice: here by .*far, and by an unmanaged device/.test(
         found,

@@ -66,7 +66,7 @@ e2e(
     for (const host of hosts) host.spawnRouter({ args: RANGE, peers });
     const [h1] = hosts as [Host];
     for (const host of hosts) {
-      await waitFor('a division', 20_000, async () => (await host.weave('prime')).code === 0);
+      await waitFor('an IPAM ring', 20_000, async () => (await host.weave('prime')).code === 0);
     }
     assert.ok((await sharesOn(h1)).length >= 2, 'nobody has begun alone');
     assertDistinct(await Promise.all(hosts.map((host) => allocate(host, 'c1'))));
@@ -120,7 +120,7 @@ e2e(
     await h1.startRouter(init(`seed=${h1.name}`));
     await h2.startRouter({ ...init(`seed=${h2.name}`), peers: [h1.address] });
     assertDistinct([await allocate(h2, 'c2'), await allocate(h1, 'c1')]);
-    await waitFor('one division', 15_000, async () => {
+    await waitFor('a single ring', 15_000, async () => {
       const [ours, theirs] = await Promise.all([sharesOn(h1), sharesOn(h2)]);
       return new Set([...ours, ...theirs].map(({ peer }) => peer)).size === 2;
     });

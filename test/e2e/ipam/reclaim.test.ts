@@ -104,7 +104,7 @@ e2e(
     h1.block(h3);
     h2.block(h3);
     assert.match(await allocate(h3, 'early'), /^10\.36\.0\./, 'at first it goes on');
-    await waitFor('end of handing out', RECLAIM_MS / 2 + AGREE_DEADLINE_MS, async () => {
+    await waitFor('allocation to pause', RECLAIM_MS / 2 + AGREE_DEADLINE_MS, async () => {
       return (await ipamSummary(h3)).startsWith('allocation paused: most range owners');
     });
     assert.match((await findings(h3)).join('\n'), /most range owners are unreachable/);

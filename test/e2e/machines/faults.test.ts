@@ -40,7 +40,7 @@ e2e(
         lab.ip(machine.netns, [`address add ${address}/24 dev eth0`]);
         lab.start(machine.netns, ['ping', '-i', '1', '10.36.0.99'], { label: machine.mac });
       }
-      await waitFor(`word about ${address}`, 60_000, async () =>
+      await waitFor(`warning about ${address}`, 60_000, async () =>
         (await h1.weaveOk('status')).includes(`${address} is in use twice`),
       );
     }
@@ -58,7 +58,7 @@ e2e(
     const machine = new VirtualMachine(h1, 'vm', 1);
     const use = 'ip address add $a/24 dev eth0; ping -c1 -W0.01 -I $a 10.36.0.$((i + 100))';
     await machine.exec('sh', '-c', `for i in $(seq 100 139); do a=10.36.0.$i; ${use}; done`);
-    await waitFor('word about it', 10_000, async () =>
+    await waitFor('the warning', 10_000, async () =>
       (await h1.weaveOk('status')).includes('the VM on port tap1 exceeds the limit of 32'),
     );
     assert.equal((await h1.weaveOk('ps')).match(/10\.36\.0\.1\d\d/g)?.length, 32);
@@ -84,7 +84,7 @@ e2eOnBothPaths(
     // running after its namespaces are deleted, and use every CPU.
     lab.start(lan, ['socat', 'INTERFACE:p0', 'INTERFACE:p1'], { label: 'lan' });
     const waitForLoopWarning = (host: Host, ports: string): Promise<string> =>
-      waitFor(`word about the loop on ${host.label}`, 20_000, async () => {
+      waitFor(`warning about the loop on ${host.label}`, 20_000, async () => {
         const { stdout } = await host.weave('doctor');
         return new RegExp(`forwarding loop through ${ports}: .* '(.*)'`).exec(stdout)?.[1];
       });

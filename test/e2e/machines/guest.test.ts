@@ -52,7 +52,7 @@ e2e(
     await startMesh(hosts, { args: [...ARGS, '--no-expose=false'] });
     const client = await Workload.join(h2, 'client');
     const pingByName = (): Promise<string> =>
-      waitFor('an answer of the guest', 30_000, async () => {
+      waitFor('reply from the guest', 30_000, async () => {
         const { code, stdout } = await client.exec(['ping', '-4nc1', '-W1', 'guest.weave.local']);
         return code === 0 && /bytes from ([\d.]+)/.exec(stdout)?.[1];
       });

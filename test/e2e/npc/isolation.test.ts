@@ -442,7 +442,7 @@ e2eOnOneStage(
           t.diagnostic(`${flushed}: repaired in ${(performance.now() - flushedMs).toFixed(0)} ms`);
         }
         await cluster.settled(0);
-        await waitFor('closed ways', LIMIT_MS, async () => {
+        await waitFor('the rules to take effect', LIMIT_MS, async () => {
           const all = [{ to: victim, isIsolated: true }];
           return (await tryBypasses(cluster, mallory, all, { from: mallory, to: [] })).length === 0;
         });

@@ -18,7 +18,7 @@ e2eOnBothPaths('a broadcast reaches each of five hosts exactly once', [], async 
   const workloads = await attachOneEach(hosts);
   const [first, ...others] = workloads;
   for (const other of others) {
-    await waitFor(`answer of ${other.label}`, 20_000, async () => first?.reaches(other.address));
+    await waitFor(`reply from ${other.label}`, 20_000, async () => first?.reaches(other.address));
   }
   const count = others.length * COUNT;
   const listening = await Promise.all(workloads.map((w) => w.collect(5001, { count })));

@@ -62,9 +62,9 @@ e2e('weave expose and weave hide work on a host without IPv6', ['unshare'], asyn
   assert.equal(await h1.weaveOk('expose', '10.40.1.1/16'), '10.40.1.1\n');
   await h2.weaveOk('expose', '10.40.1.2/16', '--without-masquerade');
   for (const address of [w1.address, w2.address, '10.40.1.2']) {
-    await waitFor(`answer of ${address}`, 5_000, () => hostReaches(h1, address));
+    await waitFor(`reply from ${address}`, 5_000, () => hostReaches(h1, address));
   }
-  await waitFor('answer of the exposed host', 5_000, () => w2.reaches('10.40.1.1'));
+  await waitFor('reply from the exposed host', 5_000, () => w2.reaches('10.40.1.1'));
   await h1.weaveOk('expose', '10.40.1.1/16');
   assert.match(await h1.weaveOk('ps', 'weave:expose'), /10\.40\.1\.1\/16/);
   // Exposed addresses persist across a router restart.

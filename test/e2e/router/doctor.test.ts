@@ -30,7 +30,7 @@ async function expectFault(host: Host, text: RegExp, fix: RegExp): Promise<void>
     if (problems.some((one) => text.test(one.text) && fix.test(one.fix ?? one.text))) return true;
     throw new Error(JSON.stringify(problems));
   };
-  await waitFor(`doctor's word on ${text}`, DEADLINE_MS, isNamed, POLL_INTERVAL_MS);
+  await waitFor(`doctor finding ${text}`, DEADLINE_MS, isNamed, POLL_INTERVAL_MS);
 }
 
 /** Pairs of incompatible router options, with the finding and fix expected on the dialling host. */
@@ -209,7 +209,11 @@ e2e(
     assert.match(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), closed);
     await run(...command.trim().split(' '));
     // ufw recreates its chains, and the router restores its own rules shortly afterwards.
-    await waitFor('open ways', DEADLINE_MS, async () => !/blocks/.test(await weave('doctor')));
+    await waitFor(
+      'the rules to take effect',
+      DEADLINE_MS,
+      async () => !/blocks/.test(await weave('doctor')),
+    );
     assert.doesNotMatch(await weave('trace', '10.2.1.1', '10.2.1.100', '8000'), /FAULT/);
     // The router allows access to its DNS server automatically.
     await h1.weaveOk('dns-add', '10.1.0.1', '-h', 'one.weave.local');

@@ -23,7 +23,7 @@ async function allReachEachOther(workloads: Readonly<Record<string, Workload>>):
   assert.equal(new Set(all.map(([, { address }]) => address)).size, all.length);
   for (const [source, from] of all) {
     for (const [name, { address }] of all.filter(([other]) => other !== source)) {
-      await waitFor(`an answer of ${name} to ${source}`, LIMIT_MS, async () => {
+      await waitFor(`reply from ${name} to ${source}`, LIMIT_MS, async () => {
         const { stdout } = await from.exec(['ping', '-4nc1', '-W1', `${name}.weave.local`]);
         return stdout.includes(`bytes from ${address}:`);
       });

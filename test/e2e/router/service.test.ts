@@ -58,7 +58,7 @@ e2e(
       sleeper.kill('SIGKILL');
     }
     assert.equal(await h1.weaveOk('expose', '10.40.1.1/16'), '10.40.1.1\n');
-    await waitFor('answer of the exposed host', 5_000, () => w2.reaches('10.40.1.1'));
+    await waitFor('reply from the exposed host', 5_000, () => w2.reaches('10.40.1.1'));
     assert.match(readFileSync(`/proc/${pid}/mounts`, 'utf8'), /^\S+ \/ \S+ ro\b/m);
 
     const ends = { fromPort: 6783, toPort: 6783, protocol: 'udp' };
