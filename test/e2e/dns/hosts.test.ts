@@ -112,7 +112,10 @@ e2e(
     for (const peer of [inside, 'host1.weave.local']) {
       assert.match((await h2.weave('connect', peer)).stderr, /use the host's underlay address/);
     }
-    assert.match((await h2.weave('doctor', 'host1')).stdout, /^ok +host host1: it belongs/m);
+    assert.match(
+      (await h2.weave('doctor', 'host1')).stdout,
+      /^ok +host host1: the host is a member of this network/m,
+    );
     // A killed router leaves its entries in /etc/hosts.
     await h2.stopRouter('SIGKILL');
     await start(h2, ['host1']);

@@ -38,7 +38,7 @@ e2e(
         return /ok +to host3: the router on that host was stopped/.test(text) ? text : null;
       });
       assert.doesNotMatch(findings, /FAULT.*(host3|address)/);
-      assert.doesNotMatch(await host.weaveOk('top'), /DOWN/);
+      assert.doesNotMatch(await host.weaveOk('top'), /can't be reached/);
     }
     await h3.startRouter({ password: PASSWORD, args: [...ARGS, '--resume'] });
     await waitFullMesh(hosts);
