@@ -3,7 +3,6 @@
  *
  *   pods ── [h1] ──── [h2]
  *
- *
  * @tools cni-plugins iptables
  */
 import assert from 'node:assert/strict';

@@ -3,7 +3,6 @@
  *
  *   pods ── [h1] ──── [h2] ── pods
  *
- *
  * @tools cni-plugins
  */
 import assert from 'node:assert/strict';

@@ -4,7 +4,6 @@
  *
  *   containers ── [h1]
  *
- *
  * @tools cni-plugins iptables podman
  */
 import assert from 'node:assert/strict';

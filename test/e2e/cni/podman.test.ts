@@ -3,7 +3,6 @@
  *
  *   containers ── [h1] ──── [h2] ── containers
  *
- *
  * @tools cni-plugins iptables podman
  */
 import assert from 'node:assert/strict';

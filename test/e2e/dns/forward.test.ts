@@ -3,7 +3,6 @@
  *
  *   [h1] ── switch ── [h2] dnsmasq 198.51.100.2, .102, .103: the resolvers of h1
  *
- *
  * @tools dig dnsmasq
  */
 import assert from 'node:assert/strict';

@@ -3,7 +3,6 @@
  *
  *   web, db ── dockerd ── [h1] router ══ [h2] router ── dockerd ── job
  *
- *
  * @tools docker docker-compose iptables
  */
 import { writeFileSync } from 'node:fs';

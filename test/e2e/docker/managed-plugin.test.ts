@@ -4,7 +4,6 @@
  *
  *   c1, c2 (--net=spread) ── dockerd ── plugin with the router, in the host's network
  *
- *
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

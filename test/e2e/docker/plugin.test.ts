@@ -4,7 +4,6 @@
  *
  *   c1, c2, … (--net=weave) ── [h1] router <── plugin ── dockerd
  *
- *
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

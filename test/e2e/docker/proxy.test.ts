@@ -3,7 +3,6 @@
  *
  *   docker, python3-docker ── proxy ── dockerd ── plugin ── [h1] router
  *
- *
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

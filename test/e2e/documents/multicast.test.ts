@@ -1,4 +1,8 @@
-/** Runs the sender and listener commands from docs/multicast.md as they are written there. */
+/**
+ * Runs the sender and listener commands from docs/multicast.md as they are written there.
+ *
+ * @tools gstreamer iperf
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';

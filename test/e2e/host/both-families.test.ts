@@ -4,7 +4,6 @@
  *   web ── [h1] ─┐
  *   app ── [h2] ─┴── switch
  *
- *
  * @tools dig
  */
 import assert from 'node:assert/strict';

@@ -1,4 +1,8 @@
-/** Tests the bridge: creation, adoption from Weave Net 2, the TAP port, repair and reset. */
+/**
+ * Tests the bridge: creation, adoption from Weave Net 2, the TAP port, repair and reset.
+ *
+ * @tools tcpdump
+ */
 import assert from 'node:assert/strict';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';

@@ -3,7 +3,6 @@
  *
  *   c1, c2, … (--net=none) ── [h1] router ── dockerd's socket
  *
- *
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';

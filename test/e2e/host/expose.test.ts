@@ -1,4 +1,8 @@
-/** Tests exposing the host on the overlay: reachability, masquerading, repair and persistence. */
+/**
+ * Tests exposing the host on the overlay: reachability, masquerading, repair and persistence.
+ *
+ * @tools iptables
+ */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';

@@ -4,7 +4,6 @@
  *
  *   workload 10.2.1.1 ── bridge weave 10.2.1.100 [host: dnsmasq, firewall]
  *
- *
  * @tools dig dnsmasq firewalld ufw
  */
 import assert from 'node:assert/strict';

@@ -4,7 +4,6 @@
  *
  *   API server, [h1 node-a, pod] ── switch
  *
- *
  * @tools cni-plugins iptables
  */
 import assert from 'node:assert/strict';

@@ -3,7 +3,6 @@
  *
  *   vm ── [h1] ── [h2] ── [h3]
  *
- *
  * @tools dhcp-clients dnsmasq socat
  */
 import assert from 'node:assert/strict';

@@ -5,7 +5,6 @@
  *   vm1, container ── [h1] ── [h2] ── vm2
  *                       └── LAN ──┘
  *
- *
  * @tools dhcp-clients socat
  */
 import assert from 'node:assert/strict';

@@ -3,7 +3,6 @@
  *
  *   vm1 ── [h1] ── [h2] ── vm2
  *
- *
  * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';

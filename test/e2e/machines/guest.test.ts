@@ -3,7 +3,6 @@
  *
  *   guest ── [h1] ── [h2] ── client
  *
- *
  * @tools dhcp-clients user-mode-linux
  */
 import assert from 'node:assert/strict';

@@ -3,7 +3,6 @@
  *
  *   w1 ── [h1 IPv4] ── [h3 both] ── [h2 IPv6] ── w2
  *
- *
  * @tools socat
  */
 import assert from 'node:assert/strict';

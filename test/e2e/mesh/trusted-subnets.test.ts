@@ -6,7 +6,6 @@
  *                     or 2001:db8:1::1           2001:db8:1::2   │
  *                                                 192.0.2.2 container, behind NAT
  *
- *
  * @tools tcpdump
  */
 import assert from 'node:assert/strict';

@@ -3,7 +3,6 @@
  *
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
  *
- *
  * @tools aegis
  */
 import assert from 'node:assert/strict';

@@ -4,7 +4,6 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2          the switch silently drops oversized packets
  *   w1 ── [h1] ── gateway ── [h2] ── w2         the gateway sends ICMP "fragmentation needed"
  *
- *
  * @tools iperf3
  */
 import assert from 'node:assert/strict';

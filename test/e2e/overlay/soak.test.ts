@@ -1,4 +1,8 @@
-/** Runs a short version of `npm run soak`. See bench/soak.ts. */
+/**
+ * Runs a short version of `npm run soak`. See bench/soak.ts.
+ *
+ * @tools iperf3
+ */
 import assert from 'node:assert/strict';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';

@@ -3,7 +3,6 @@
  *
  *   w1 10.40.0.1 ── [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── 10.40.0.2 w2
  *
- *
  * @tools socat tcpdump
  */
 import assert from 'node:assert/strict';

@@ -4,7 +4,6 @@
  *
  *   w1 ── [h1] ── switch ── [h2] ── w2
  *
- *
  * @tools systemd-analyze
  */
 import assert from 'node:assert/strict';

@@ -1,4 +1,8 @@
-/** Builds the executables with `npm run package`, and runs them without the test machine's Node. */
+/**
+ * Builds the executables with `npm run package`, and runs them without the test machine's Node.
+ *
+ * @tools aegis binutils cross-compiler qemu-aarch64
+ */
 import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
 import { arch } from 'node:os';

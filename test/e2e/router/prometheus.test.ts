@@ -4,7 +4,6 @@
  *
  *   prometheus in [h1] ── switch ── [h2]
  *
- *
  * @tools prometheus
  */
 import assert from 'node:assert/strict';

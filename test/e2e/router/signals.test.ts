@@ -3,7 +3,6 @@
  *
  *   [h1] ── switch ── [h2]
  *
- *
  * @tools logrotate
  */
 import assert from 'node:assert/strict';

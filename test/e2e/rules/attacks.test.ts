@@ -4,7 +4,6 @@
  *   web, near ── [h1] ── [h2] ── db, beside
  *                  └─ [h3] ─┘── far, a virtual machine
  *
- *
  * @tools dhcp-clients iptables
  */
 import assert from 'node:assert/strict';

@@ -4,7 +4,6 @@
  *
  *   web, evil ── [h1] ── [h2] ── db, evil
  *
- *
  * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';
