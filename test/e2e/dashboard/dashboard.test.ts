@@ -74,7 +74,8 @@ e2e(
     await browser.waitFor('throughput', TRAFFIC);
     await browser.waitFor('flows', `/${w2?.address}icmp[\\d.]+ [kM]bit/.test(${textOf('flows')})`);
     await h3.stopRouter('SIGKILL');
-    // The host disappears from the topology, but the dashboard and other diagnostics still report it.
+    // The host disappears from the topology, but the dashboard and other diagnostics still report
+    // it.
     await browser.waitFor('verdict', `/^1 of 3 hosts can't be reached/.test(${summary})`);
     await browser.waitFor(
       'reason',

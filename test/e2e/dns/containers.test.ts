@@ -99,7 +99,8 @@ e2e(
     const added = await host.weave('dns-add', '10.40.0.2', 'two', '-h', 'two.weave.local');
     assert.deepEqual([added.code, added.stderr], [1, 'two is not running; nothing was added\n']);
     assert.deepEqual(await ask('two.weave.local'), []);
-    // Weave Net 2 smoke test 255: records of running containers are restored after a router restart.
+    // Weave Net 2 smoke test 255: records of running containers are restored after a router
+    // restart.
     await host.stopRouter('SIGKILL');
     await host.startRouter(options);
     await becomes('three.weave.local', ['10.40.0.3']);

@@ -47,7 +47,8 @@ e2e(
     const { h1, h2, resolvConf } = start(lab);
     startResolver(lab, h2, RESOLVERS[0], '192.0.2.80');
     startResolver(lab, h2, RESOLVERS[1], '192.0.2.81');
-    // Include an option that crashed Weave Net 2, the router's own address and an unreachable server.
+    // Include an option that crashed Weave Net 2, the router's own address and an unreachable
+    // server.
     const others = 'options trust-ad\nnameserver 127.0.0.1\nnameserver 198.51.100.99\n';
     writeFileSync(resolvConf, `${others}nameserver ${RESOLVERS[0]}\n`);
     await h1.startRouter({ args: [LISTEN, '--resolv-conf', resolvConf] });

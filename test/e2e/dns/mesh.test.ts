@@ -134,7 +134,8 @@ e2e(
     assert.equal(await h2.weaveOk('dns-args'), `--dns=${h2.address} --dns-search=foo.bar.`);
     const page = await h2.weaveOk('status');
     assert.match(page, / {2}Service: dns\n {9}Domain: foo\.bar\.\n {7}Upstream: none\n/);
-    // Weave Net 2 smoke test 205: --no-dns disables the server, its status section and its commands.
+    // Weave Net 2 smoke test 205: --no-dns disables the server, its status section and its
+    // commands.
     await h2.stopRouter();
     await h2.startRouter({ args: ['--no-dns'], peers: [h1.address] });
     await assert.rejects(dig(lab, h2.netns, h2.address, 'one.foo.bar'));

@@ -148,8 +148,8 @@ pluginTest(
     await check('at first');
     await docker.ok('restart', '-t', '0', 'c1');
     await check('after the restart of one');
-    // Start the containers in a different order. A container created in between must not take either
-    // address.
+    // Start the containers in a different order. A container created in between must not take
+    // either address.
     await docker.ok('stop', '-t', '0', 'c2', 'c1');
     await docker.run('c3', '--net=weave');
     assert.equal(await docker.addressOf('c3'), '10.36.0.3');

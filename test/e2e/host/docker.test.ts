@@ -206,8 +206,8 @@ dockerTest(
     assert.deepEqual(await allocations(host), before, 'after the daemon');
     assert.equal(await lookup(host, 'c2'), '10.36.0.2');
 
-    // A restarted container has a new namespace, which the router attaches with the same address and
-    // name.
+    // A restarted container has a new namespace, which the router attaches with the same address
+    // and name.
     await docker.ok('restart', '-t', '0', 'c1');
     pid = await docker.pidOf('c1');
     await waitFor('answer', SOON_MS, works);

@@ -113,7 +113,8 @@ e2e(
   'the unprivileged demo serves its dashboard and cleans up on exit',
   ['setpriv'],
   async (_, t) => {
-    // Root without CAP_NET_ADMIN follows the unprivileged code path, but can still read the checkout.
+    // Root without CAP_NET_ADMIN follows the unprivileged code path, but can still read the
+    // checkout.
     const unprivileged = ['setpriv', '--bounding-set=-net_admin,-sys_admin'];
     if ((await run([...unprivileged, 'unshare', '-Urn', 'true'])).code !== 0) {
       return t.skip('needs unprivileged user namespaces');

@@ -115,7 +115,8 @@ e2e(
     await h1.startRouter({ args: ARGS });
     const w1 = await Workload.join(h1, 'w1');
     const file = join(h1.folder, 'dbipam.json');
-    // Each allocation is persisted before it is returned, so none is lost when the router is killed.
+    // Each allocation is persisted before it is returned, so none is lost when the router is
+    // killed.
     for (let round = 0; round < 2; round += 1) {
       const given = new Set<string>(await allocatedAddresses(h1));
       const asking = Array.from({ length: 24 }, async (_, index) => {

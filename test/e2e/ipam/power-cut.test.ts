@@ -56,8 +56,8 @@ e2e(
     );
     assertDistinct([...before, ...given.flat()]);
 
-    // Doctor reports the missing host, but does not suggest rmpeer, because the host may just be slow
-    // to boot.
+    // Doctor reports the missing host, but does not suggest rmpeer, because the host may just be
+    // slow to boot.
     const { stdout: early } = await first.weave('doctor');
     assert.match(early, /FAULT +to (host7|198\.51\.100\.7|2001:db8:1::7):/);
     assert.doesNotMatch(early, /rmpeer|host[2-6]/);

@@ -79,8 +79,8 @@ e2eOnBothPaths(
       lab.ip(netns, [`link add link up0 name ${port} type macvlan mode passthru`]);
       lab.ip(netns, [`link set ${port} master weave up`]);
     }
-    // Forward the LAN in a process that ends with the test. A loop entirely in the kernel would keep
-    // running after its namespaces are deleted, and use every CPU.
+    // Forward the LAN in a process that ends with the test. A loop entirely in the kernel would
+    // keep running after its namespaces are deleted, and use every CPU.
     lab.start(lan, ['socat', 'INTERFACE:p0', 'INTERFACE:p1'], { label: 'lan' });
     const waitForLoopWarning = (host: Host, ports: string): Promise<string> =>
       waitFor(`warning about the loop on ${host.label}`, 20_000, async () => {

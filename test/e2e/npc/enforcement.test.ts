@@ -110,7 +110,8 @@ e2e(
   ['setpriv'],
   async (lab) => {
     const cluster = new PolicyRouters(lab, 1);
-    // Freed addresses are reused last, so use a range with only six addresses, including the gateway.
+    // Freed addresses are reused last, so use a range with only six addresses, including the
+    // gateway.
     const range = ['--ipalloc-range', '10.36.0.0/29', '--ipalloc-default-subnet', '10.36.0.0/29'];
     await cluster.startRouter(0, ['--expect-npc', ...range]);
     const [a, old] = [await cluster.addPod('a', 0), await cluster.addPod('old', 0)];

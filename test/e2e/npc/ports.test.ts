@@ -398,7 +398,8 @@ e2e(
       const ips = { from: from.ipv6, to: near.ipv6 };
       const { icmpv6, udp: datagram } = Protocol;
       const packets: ((mark: number) => Buffer)[] = [
-        // A router advertisement, a redirect, a DHCPv6 reply, and an unrelated datagram as a control.
+        // A router advertisement, a redirect, a DHCPv6 reply, and an unrelated datagram as a
+        // control.
         (mark) => ipv6(ips, icmpv6, icmpError(ips, [134, 0], marked(mark)), 255),
         (mark) => ipv6(ips, icmpv6, icmpError(ips, [137, 0], marked(mark)), 255),
         (mark) => ipv6(ips, datagram, udp(ips, [547, 546], marked(mark))),

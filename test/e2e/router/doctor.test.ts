@@ -118,8 +118,8 @@ e2e(
       assert.equal(code, 0, stderr);
     };
     const metrics = async (host: Host): Promise<string> => (await host.api('GET', '/metrics')).body;
-    // Stop h2 before starting h1. Otherwise h1 would learn of h2 and dial it, bypassing the firewall
-    // rule.
+    // Stop h2 before starting h1. Otherwise h1 would learn of h2 and dial it, bypassing the
+    // firewall rule.
     await h2.stopRouter();
     await h1.startRouter();
     const refusing = [h2, ...others].map(async (host, index) => {
@@ -159,7 +159,8 @@ e2e(
     };
     await run('sysctl', '-qw', 'net.ipv4.ip_forward=1');
     lab.ip(h1.netns, ['route add default via 198.51.100.9']);
-    // Recreate Docker's chains. The rule added later is the one that Docker's documentation suggests.
+    // Recreate Docker's chains. The rule added later is the one that Docker's documentation
+    // suggests.
     await run('iptables-nft', '-P', 'FORWARD', 'DROP');
     await run('iptables-nft', '-N', 'DOCKER-USER');
     await run('iptables-nft', '-A', 'FORWARD', '-j', 'DOCKER-USER');

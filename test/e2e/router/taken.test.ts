@@ -110,8 +110,8 @@ e2e(
       await h1.weaveOk('attach', lab.addNetns(prefix.slice(-4)));
       await h1.stopRouter();
     }
-    // A dangling symlink is fatal, because the state may be on an unmounted disk and the router must
-    // not take a new identity.
+    // A dangling symlink is fatal, because the state may be on an unmounted disk and the router
+    // must not take a new identity.
     const prefix = join(h1.folder, 'link-');
     symlinkSync('/mnt/nowhere/state', `${prefix}${StateFile.router}`);
     await h1.spawnRouter({ args: ['--db-prefix', prefix] }).ended;
