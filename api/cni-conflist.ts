@@ -5,9 +5,9 @@
  */
 export const CONFLIST_FILE = '10-weave.conflist';
 /** Name of the conflist while the router cannot serve pods. Runtimes ignore this extension. */
-export const SUSPENDED_FILE = `${CONFLIST_FILE}.suspended`;
+export const SUSPENDED_CONFLIST_FILE = `${CONFLIST_FILE}.suspended`;
 /** Config file written by Weave Net before 1.9. Runtimes use the first file in name order. */
-export const OLD_CONFIG_FILE = '10-weave.conf';
+export const LEGACY_CNI_CONFIG_FILE = '10-weave.conf';
 export const PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
 /**
  * File name prefix of the plugin binary that both `PLUGIN_NAMES` link to. The suffix is a content
@@ -15,15 +15,15 @@ export const PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
  */
 export const PLUGIN_FILE_PREFIX = 'weave-plugin-';
 /** File name prefix of the bundled CNI reference plugins, such as portmap. */
-export const REFERENCE_PREFIX = 'weave-reference-';
+export const REFERENCE_PLUGIN_PREFIX = 'weave-reference-';
 
 /**
  * Directory for the bundled C library, which hosts with a different libc need. It is normally next
  * to the plugins.
  */
-export const LIBRARY_FOLDER = 'weave-c';
+export const LIBC_DIRECTORY = 'weave-c';
 
-export function conflist(options: { readonly hairpin: boolean }): string {
+export function buildConflist(options: { readonly hairpin: boolean }): string {
   const list = {
     // This is the newest version that portmap supports on Ubuntu 22.04 and Debian 11. With a newer
     // one, every pod would fail to start.

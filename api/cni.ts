@@ -10,11 +10,11 @@ export const CniEndpoints = {
   run: postEndpoint<CniRequest, CniReply>('/cni'),
 };
 
-export const SUPPORTED_VERSIONS = [
+export const SUPPORTED_CNI_VERSIONS = [
   ...['0.1.0', '0.2.0', '0.3.0', '0.3.1', '0.4.0', '1.0.0', '1.1.0'],
 ] as const;
 /** The CNI version assumed when a network configuration has no `cniVersion`. */
-export const DEFAULT_VERSION = '0.1.0';
+export const DEFAULT_CNI_VERSION = '0.1.0';
 
 /**
  * CNI error codes. The specification defines 1 to 99; codes from 100 up are specific to Weave Net.
@@ -94,7 +94,7 @@ function parseArguments(args: string): ReadonlyMap<string, string> {
 }
 
 /** Returns the IP and MAC addresses requested in `CNI_ARGS`, or undefined if there are none. */
-export function wishesInArguments(args: string): CniRequest['arguments'] {
+export function requestedAddressesFromCniArgs(args: string): CniRequest['arguments'] {
   const values = parseArguments(args);
   const [ip, mac] = [values.get('IP'), values.get('MAC')];
   if (ip === undefined && mac === undefined) return undefined;
@@ -105,7 +105,7 @@ export function wishesInArguments(args: string): CniRequest['arguments'] {
  * Returns the pod's UID or `NAMESPACE/NAME` from `CNI_ARGS`, or undefined outside Kubernetes.
  * @param args The value of `CNI_ARGS`, in the form `KEY=VALUE;KEY=VALUE`.
  */
-export function podOfArguments(args: string): string | undefined {
+export function podIdFromCniArgs(args: string): string | undefined {
   const values = parseArguments(args);
   const uid = values.get('K8S_POD_UID');
   const name = values.get('K8S_POD_NAME');
@@ -113,23 +113,23 @@ export function podOfArguments(args: string): string | undefined {
 }
 
 /** Reports whether `ipam.type` in a network configuration names a third-party IPAM plugin. */
-export const isForeignIpam = (type: unknown): type is string =>
+export const isThirdPartyIpam = (type: unknown): type is string =>
   typeof type === 'string' && type !== '' && type !== 'weave-ipam';
 
 /** Prefix of every CNI attachment ID. */
 export const ATTACHMENT_PREFIX = 'cni:';
 
 /** Returns the prefix shared by all attachment IDs of a CNI network. */
-export const networkPrefix = (network: string): string => `${ATTACHMENT_PREFIX}${network}:`;
+export const cniNetworkIdPrefix = (network: string): string => `${ATTACHMENT_PREFIX}${network}:`;
 
 /**
  * Builds the attachment ID that is used in IPAM, in the interface alias and in the spool directory.
  */
-export const attachmentIdent = (network: string, containerId: string, ifName: string): string =>
-  `${networkPrefix(network)}${containerId}:${ifName}`;
+export const cniAttachmentId = (network: string, containerId: string, ifName: string): string =>
+  `${cniNetworkIdPrefix(network)}${containerId}:${ifName}`;
 
 /** Splits a CNI attachment ID into its parts. Returns null for any other kind of ID. */
-export function attachmentOf(
+export function parseCniAttachmentId(
   ident: string,
 ): { readonly network: string; readonly containerId: string; readonly ifName: string } | null {
   const [, network, containerId, ifName] = /^cni:([^:]+):([^:]+):([^:]+)$/.exec(ident) ?? [];

@@ -5,7 +5,7 @@
 
 import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
 import { BASE_PORT } from '../core/ports.js';
-import { hostOf } from '../core/target-address.js';
+import { targetHost } from '../core/target-address.js';
 import { DEFAULT_BRIDGE_NAME as BRIDGE } from './host-resources.js';
 import type { ReportConnection, ReportExtras } from './report.js';
 
@@ -13,7 +13,7 @@ import type { ReportConnection, ReportExtras } from './report.js';
  * Whether this host has never joined a network, has lost contact with its network, or is connected.
  * Advice depends on this, because a host that switches networks loses its addresses.
  */
-export type Standing = 'new' | 'cut off' | 'connected';
+export type MembershipState = 'new' | 'cut off' | 'connected';
 
 /**
  * Builds the suggested fix for a fault: a command, or a sentence with quoted commands. The commands
@@ -21,9 +21,9 @@ export type Standing = 'new' | 'cut off' | 'connected';
  * @param host The affected host, or another subject such as a sysctl key.
  * @param number The host's port, or another relevant number such as an MTU.
  */
-type FixBuilder = (host: string, number: number, standing: Standing) => string;
+type FixBuilder = (host: string, number: number, standing: MembershipState) => string;
 
-export interface Fault {
+export interface FaultDescription {
   /** Description of the fault, without a trailing full stop. */
   readonly text: string;
   readonly fix: FixBuilder;
@@ -178,7 +178,7 @@ const FAULTS = {
     fix: () => 'launch both hosts with the same --min-protocol-version, or omit the option',
   },
   'connected-to-self': { text: 'the peer address points back to this host', fix: checkRoute },
-} as const satisfies Readonly<Record<string, Fault>>;
+} as const satisfies Readonly<Record<string, FaultDescription>>;
 
 export type FaultCode = keyof typeof FAULTS;
 export const FAULT_CODES = Object.keys(FAULTS) as readonly FaultCode[];
@@ -205,7 +205,7 @@ const ADDRESS_FIXES = {
 export type AddressFaultCode = keyof typeof ADDRESS_FIXES;
 
 /** Returns the suggested fix for an IPAM fault. A null code means that no action is needed. */
-export const repairAddresses = (code: AddressFaultCode | null, subject: string): string | null =>
+export const suggestIpamFix = (code: AddressFaultCode | null, subject: string): string | null =>
   code && ADDRESS_FIXES[code](subject);
 
 /** Maps equivalent error codes to a single fault code. */
@@ -216,12 +216,12 @@ const CODE_ALIASES: readonly (readonly [RegExp, FaultCode])[] = [
   [/^closed-during-handshake$/, 'not-weave'],
 ];
 
-export function codeOf(error: string | null | undefined): FaultCode | null {
+export function toFaultCode(error: string | null | undefined): FaultCode | null {
   const known = CODE_ALIASES.find(([codes]) => codes.test(error ?? ''))?.[1] ?? error ?? '';
   return Object.hasOwn(FAULTS, known) ? (known as FaultCode) : null;
 }
 
-export const faultOf = (code: FaultCode): Fault => FAULTS[code];
+export const describeFault = (code: FaultCode): FaultDescription => FAULTS[code];
 
 /** Codes that mean that the whole network rejects this host, which explains any other fault. */
 const REFUSALS: readonly string[] = ['removed', 'new-password'] satisfies FaultCode[];
@@ -230,7 +230,7 @@ const REFUSALS: readonly string[] = ['removed', 'new-password'] satisfies FaultC
  * Explains why the network rejects this host. Returns null if any connection is established, or if
  * none was rejected.
  */
-export function explainRefusal(
+export function explainNetworkRejection(
   connections: readonly { readonly state: string; readonly code: string | null }[],
 ): { readonly fault: string; readonly fix: string } | null {
   if (connections.some(({ state }) => state === 'established')) return null;
@@ -249,10 +249,10 @@ const WHILE_PENDING: ReadonlySet<string | null> = new Set<FaultCode>([
  * Describes why a connection is not working, and suggests a fix.
  * @param extra The connection's entry in `WeaveNet.Connections`. Weave Net 2 routers have none.
  */
-export function explainFault(
+export function explainConnectionFault(
   { Address, State, Info, Outbound }: ReportConnection,
   extra: ReportExtras['Connections'][number] | undefined,
-  standing: Standing,
+  standing: MembershipState,
 ): { readonly fault: string; readonly fix: string | null } {
   const error = extra?.ErrorCode ?? null;
   const peerMissedUpdate = standing === 'connected' && error === 'new-password';
@@ -260,12 +260,12 @@ export function explainFault(
     ? 'missed-password'
     : State === 'pending' && !WHILE_PENDING.has(error)
       ? 'no-datagrams'
-      : codeOf(error);
+      : toFaultCode(error);
   if (code === null) return { fault: Info.trim() || State, fix: null };
-  const { text, fix } = faultOf(code);
+  const { text, fix } = describeFault(code);
   const reason = code === 'no-datagrams' ? (extra?.OverlayReason ?? null) : null;
   // Keep an unresolvable target exactly as the user typed it, so that `weave forget` matches it.
-  const host = code === 'unresolvable' ? Address : hostOf(Address);
+  const host = code === 'unresolvable' ? Address : targetHost(Address);
   const port = (Outbound && parseEndpoint(Address)?.port) || BASE_PORT;
   // A target that has never responded may just be a stale entry in the user's peer list.
   const isUnknown = Outbound && extra?.Peer === null && /^tcp-/.test(code);
@@ -277,17 +277,17 @@ export function explainFault(
 }
 
 /** Reports whether the remote host has not responded yet, which suggests a firewall. */
-export function isSilent(
+export function isPeerUnresponsive(
   { State }: ReportConnection,
   extra: ReportExtras['Connections'][number] | undefined,
 ): boolean {
   const error = extra?.ErrorCode ?? '';
-  const isUnanswered = error === '' || codeOf(error) === 'tcp-etimedout';
+  const isUnanswered = error === '' || toFaultCode(error) === 'tcp-etimedout';
   return State !== 'established' && (State === 'pending' || isUnanswered);
 }
 
 /** Reports whether a connection works but its fastdp heartbeats do not arrive. */
-export function isKernelSilent(
+export function isFastdpHeartbeatMissing(
   { State }: ReportConnection,
   extra: ReportExtras['Connections'][number] | undefined,
 ): boolean {

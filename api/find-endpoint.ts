@@ -6,15 +6,17 @@
 import { RequestError } from '../core/errors.js';
 import { toIp } from '../core/ip.js';
 import { getEndpoint } from '../core/json-endpoint.js';
-import { hostOf } from '../core/target-address.js';
+import { targetHost } from '../core/target-address.js';
 import type { Report } from './report.js';
 import { type AttachmentView, EXPOSED_TARGET } from './workloads.js';
 
 /** Resolves the name of a host, pod or other workload, or an address. */
-export const ENDPOINT_LOOKUP = getEndpoint<Endpoint, 'name'>('/endpoint', { query: ['name'] });
+export const ENDPOINT_LOOKUP = getEndpoint<ResolvedEndpoint, 'name'>('/endpoint', {
+  query: ['name'],
+});
 
 /** The host or workload that a name resolves to, as returned by `GET /endpoint?name=NAME`. */
-export interface Endpoint {
+export interface ResolvedEndpoint {
   /** Display name for use in messages. */
   readonly label: string;
   /** The overlay address, or null if the name refers to a host. */
@@ -37,7 +39,7 @@ export const isPod = ({ container }: AttachmentView): boolean =>
 /**
  * Returns a workload's display name: the pod name, the short container ID, or the attach target.
  */
-export function shownName(item: AttachmentView): string {
+export function workloadDisplayName(item: AttachmentView): string {
   const { target, container } = item;
   if (container === null) return target;
   return isPod(item) ? String(container.name) : container.id.slice(0, SHORT_ID_CHARS);
@@ -60,11 +62,11 @@ export function findAttachments(
       ({ container }) => ID_PREFIX.test(nameOrId) && container?.id.startsWith(nameOrId),
     );
   if (found === undefined) return [];
-  return attachments.filter((item) => shownName(item) === shownName(found));
+  return attachments.filter((item) => workloadDisplayName(item) === workloadDisplayName(found));
 }
 
 /** The router state that names are resolved against. */
-export interface Known {
+export interface EndpointLookupState {
   readonly report: Report;
   readonly attachments: readonly AttachmentView[];
   /** Returns the addresses of a pod on any node of the cluster. */
@@ -75,7 +77,7 @@ export interface Known {
  * Resolves a name, trying hosts, overlay addresses, pods and other workloads in that order.
  * @throws {RequestError} `endpoint-unknown` if nothing matches, or if several hosts match.
  */
-export function findEndpoint(nameOrId: string, known: Known): Endpoint {
+export function findEndpoint(nameOrId: string, known: EndpointLookupState): ResolvedEndpoint {
   const { report, attachments } = known;
   const found =
     findHost(nameOrId, report) ??
@@ -90,7 +92,10 @@ export function findEndpoint(nameOrId: string, known: Known): Endpoint {
   );
 }
 
-function findHost(nameOrId: string, { Router: router, WeaveNet: own }: Report): Endpoint | null {
+function findHost(
+  nameOrId: string,
+  { Router: router, WeaveNet: own }: Report,
+): ResolvedEndpoint | null {
   const peers = router.Peers ?? [];
   const named = peers.filter(
     ({ Name, NickName }) => Name === nameOrId.toLowerCase() || NickName === nameOrId,
@@ -99,7 +104,9 @@ function findHost(nameOrId: string, { Router: router, WeaveNet: own }: Report): 
     const names = named.map(({ Name }) => Name).join(', ');
     throw new RequestError('endpoint-unknown', `several hosts are named "${nameOrId}": ${names}`);
   }
-  const behind = own?.Connections.find(({ Address }) => hostOf(Address) === hostOf(nameOrId));
+  const behind = own?.Connections.find(
+    ({ Address }) => targetHost(Address) === targetHost(nameOrId),
+  );
   const peer = named[0]?.Name ?? behind?.Peer ?? null;
   return peer === null ? null : { label: hostLabel(peer, { Router: router }), address: null, peer };
 }
@@ -109,7 +116,7 @@ function findByAddress(
   address: string,
   { Router: router, DNS: dns }: Report,
   attachments: readonly AttachmentView[],
-): Endpoint | null {
+): ResolvedEndpoint | null {
   if (!IPV4.test(address) || toIp(address) === null) return null;
   const here = attachments.find(({ cidrs }) =>
     cidrs.some((cidr) => cidr.startsWith(`${address}/`)),
@@ -127,7 +134,10 @@ function findByAddress(
 }
 
 /** Resolves a pod name. A host-network pod resolves to its node. */
-function findPod(nameOrId: string, { podAddresses, report, attachments }: Known): Endpoint | null {
+function findPod(
+  nameOrId: string,
+  { podAddresses, report, attachments }: EndpointLookupState,
+): ResolvedEndpoint | null {
   const all = podAddresses(nameOrId);
   const address = all.find((item) => IPV4.test(item)) ?? all[0];
   if (address === undefined) return null;
@@ -139,7 +149,7 @@ function findWorkload(
   nameOrId: string,
   report: Report,
   attachments: readonly AttachmentView[],
-): Endpoint | null {
+): ResolvedEndpoint | null {
   const domain = report.DNS?.Domain ?? '';
   const names = [nameOrId, `${nameOrId}.`, `${nameOrId}.${domain}`].map((name) =>
     name.toLowerCase(),

@@ -2,16 +2,16 @@
  * Turns a router's report into diagnostic findings. `weave doctor`, `weave status`, `weave launch`
  * and the dashboard all print these.
  */
-import { hostOf } from '../core/target-address.js';
+import { targetHost } from '../core/target-address.js';
 import {
   type AddressFaultCode,
-  explainRefusal,
+  describeFault,
+  explainNetworkRejection,
   type FaultCode,
-  faultOf,
-  repairAddresses,
-  type Standing,
+  type MembershipState,
+  suggestIpamFix,
 } from './faults.js';
-import { judgeHosts } from './host-health.js';
+import { assessHostHealth } from './host-health.js';
 import type { Report } from './report.js';
 
 export interface Finding {
@@ -27,10 +27,10 @@ export interface Finding {
 const finding =
   (state: Finding['state']) =>
   (about: string, text: string): Finding => ({ about, state, text, fix: null });
-export const ok = finding('ok');
-export const warning = finding('warning');
-export const fault = finding('fault');
-export const unknown = finding('unknown');
+export const okFinding = finding('ok');
+export const warningFinding = finding('warning');
+export const faultFinding = finding('fault');
+export const skippedFinding = finding('unknown');
 
 /** Values to substitute into an entry of the fault table. */
 interface FaultDetails {
@@ -40,27 +40,27 @@ interface FaultDetails {
   /** `host` and the following fields are passed to the fault's `fix` function. */
   readonly host?: string;
   readonly number?: number;
-  readonly standing?: Standing;
+  readonly standing?: MembershipState;
 }
 
 /** Builds a finding, including its suggested fix, from an entry of the fault table. */
-export function known(
+export function findingFromFaultCode(
   state: Finding['state'],
   about: string,
   code: FaultCode,
   { before = '', after = '', host = '', number = 0, standing = 'new' }: FaultDetails = {},
 ): Finding {
-  const { text, fix } = faultOf(code);
+  const { text, fix } = describeFault(code);
   return { about, state, text: `${before}${text}${after}`, fix: fix(host, number, standing) };
 }
 
 /** Prefix of `Finding.about` for findings about a connection to another host. */
-export const TO = 'to ';
+export const CONNECTION_SUBJECT_PREFIX = 'to ';
 
 /** Returns why the whole network rejects this host, or null if it does not. */
-export function refusalIn({ Router: router, WeaveNet: own }: Report) {
+export function findNetworkRejection({ Router: router, WeaveNet: own }: Report) {
   const extras = own?.Connections ?? [];
-  return explainRefusal(
+  return explainNetworkRejection(
     (router.Connections ?? []).map(({ State: state }, index) => ({
       state,
       code: extras[index]?.ErrorCode ?? null,
@@ -69,10 +69,10 @@ export function refusalIn({ Router: router, WeaveNet: own }: Report) {
 }
 
 /** Reports whether this host is cut off from all other hosts, which explains most other faults. */
-export function isCutOff(report: Report): boolean {
-  const [, ...others] = judgeHosts(report);
+export function isHostIsolated(report: Report): boolean {
+  const [, ...others] = assessHostHealth(report);
   const areAllFaulty = others.length > 0 && others.every(({ level }) => level === 'fault');
-  return areAllFaulty || refusalIn(report) !== null;
+  return areAllFaulty || findNetworkRejection(report) !== null;
 }
 
 /**
@@ -80,12 +80,12 @@ export function isCutOff(report: Report): boolean {
  * @param refusals Findings about this host's firewall. They replace the generic finding for a
  *   connection that they explain.
  */
-export function aboutConnections(report: Report, refusals: readonly Finding[] = []): Finding[] {
-  const refusal = refusalIn(report);
-  if (refusal !== null) return [{ ...fault('hosts', refusal.fault), fix: refusal.fix }];
-  const [, ...others] = judgeHosts(report);
+export function connectionFindings(report: Report, refusals: readonly Finding[] = []): Finding[] {
+  const refusal = findNetworkRejection(report);
+  if (refusal !== null) return [{ ...faultFinding('hosts', refusal.fault), fix: refusal.fix }];
+  const [, ...others] = assessHostHealth(report);
   if (others.length === 0) {
-    return [ok('hosts', "no other hosts yet; run 'weave join-token' to add one")];
+    return [okFinding('hosts', "no other hosts yet; run 'weave join-token' to add one")];
   }
   const healthy = others.filter(({ level, state }) => level === 'ok' && state !== 'stopped').length;
   const relayed = others.filter(({ state }) => state === 'relayed').length;
@@ -94,32 +94,42 @@ export function aboutConnections(report: Report, refusals: readonly Finding[] = 
   return [
     ...(healthy === 0
       ? []
-      : [ok('hosts', `${healthy} of ${others.length} other hosts are connected${how}`)]),
+      : [okFinding('hosts', `${healthy} of ${others.length} other hosts are connected${how}`)]),
     ...others.flatMap(({ nickname, state, level, fault: text, fix, connection }) => {
       // A cleanly stopped router is only reported as a fault after an hour.
       const isStopped = level === 'ok' && state === 'stopped';
-      if (isStopped) return [ok(`${TO}${nickname}`, 'the router on that host was stopped')];
+      if (isStopped)
+        return [
+          okFinding(
+            `${CONNECTION_SUBJECT_PREFIX}${nickname}`,
+            'the router on that host was stopped',
+          ),
+        ];
       if (level === 'ok') return [];
       const address = report.Router.Connections?.[connection ?? -1]?.Address ?? '';
-      const causes = refusals.filter(({ about }) => about === `${TO}${hostOf(address)}`);
-      return causes.length > 0 ? causes : [{ about: `${TO}${nickname}`, state: level, text, fix }];
+      const causes = refusals.filter(
+        ({ about }) => about === `${CONNECTION_SUBJECT_PREFIX}${targetHost(address)}`,
+      );
+      return causes.length > 0
+        ? causes
+        : [{ about: `${CONNECTION_SUBJECT_PREFIX}${nickname}`, state: level, text, fix }];
     }),
   ];
 }
 
 /** Converts the allocator's problems to findings with suggested fixes. */
-export const aboutAddresses = (
+export const ipamFindings = (
   found: readonly { code: AddressFaultCode | null; text: string; subject: string }[],
 ): Finding[] =>
   found.map(({ code, text, subject }) => {
-    return { ...fault('addresses', text), fix: repairAddresses(code, subject) };
+    return { ...faultFinding('addresses', text), fix: suggestIpamFix(code, subject) };
   });
 
 /**
  * Returns a warning for each workload whose multicast traffic is being dropped, naming its busiest
  * group.
  */
-export function aboutMulticast({ WeaveNet: own }: Report): Finding[] {
+export function multicastFindings({ WeaveNet: own }: Report): Finding[] {
   const streams = (own?.Multicast?.Groups ?? [])
     .flatMap(({ Group: group, Senders }) => Senders.map((sender) => ({ group, ...sender })))
     .sort((a, b) => b.FramesPerSecond - a.FramesPerSecond);
@@ -129,23 +139,27 @@ export function aboutMulticast({ WeaveNet: own }: Report): Finding[] {
     const text = `sends ${rate} frames per second to ${group}`;
     if (rate === 0) return [];
     if (DroppedFrames > 0) {
-      return known('warning', name, 'multicast-limit', { before: `${text}; ${DroppedFrames} ` });
+      return findingFromFaultCode('warning', name, 'multicast-limit', {
+        before: `${text}; ${DroppedFrames} `,
+      });
     }
     if (DroppedCopies === 0) return [];
-    return known('warning', name, 'multicast-copies', { before: `${text}, and ${DroppedCopies} ` });
+    return findingFromFaultCode('warning', name, 'multicast-copies', {
+      before: `${text}, and ${DroppedCopies} `,
+    });
   });
 }
 
 /** Formats a finding's description and fix as one line. */
-export const inOneLine = ({ text, fix }: Finding): string =>
+export const formatFinding = ({ text, fix }: Finding): string =>
   fix === null ? text : `${text}; ${fix}`;
 
 /** Returns one line for each problem and warning in a report. */
-export function problemsIn(report: Report): string[] {
-  const findings = [...aboutConnections(report), ...aboutMulticast(report)];
+export function listReportProblems(report: Report): string[] {
+  const findings = [...connectionFindings(report), ...multicastFindings(report)];
   const lines = findings.flatMap((finding) => {
     if (finding.state === 'ok') return [];
-    return `${finding.about === 'hosts' ? '' : `${finding.about}: `}${inOneLine(finding)}`;
+    return `${finding.about === 'hosts' ? '' : `${finding.about}: `}${formatFinding(finding)}`;
   });
   return [...lines, ...(report.WeaveNet?.Warnings ?? [])];
 }

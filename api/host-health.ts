@@ -3,8 +3,8 @@
  * the dashboard and the metrics all use this classification, so they always agree.
  */
 import { formatDuration } from '../core/duration.js';
-import { hostOf } from '../core/target-address.js';
-import { explainFault, faultOf, type Standing } from './faults.js';
+import { targetHost } from '../core/target-address.js';
+import { describeFault, explainConnectionFault, type MembershipState } from './faults.js';
 import type { Report, ReportConnection, ReportExtras } from './report.js';
 
 export const HOST_STATES = [
@@ -28,19 +28,19 @@ export const HOST_STATES = [
 export type HostState = (typeof HOST_STATES)[number];
 
 /** Severity levels, from best to worst. */
-export const LEVELS = ['ok', 'warning', 'fault'] as const;
-export type Level = (typeof LEVELS)[number];
+export const HEALTH_LEVELS = ['ok', 'warning', 'fault'] as const;
+export type HealthLevel = (typeof HEALTH_LEVELS)[number];
 
 interface Assessment {
   readonly state: HostState;
-  readonly level: Level;
+  readonly level: HealthLevel;
   /** Description of the problem without a trailing full stop, or empty if the host is healthy. */
   readonly fault: string;
   /** The suggested command or action, if any. */
   readonly fix: string | null;
 }
 
-export interface JudgedHost extends Assessment {
+export interface HostHealth extends Assessment {
   /** The peer name, or null if no router has responded at the connection's address yet. */
   readonly name: string | null;
   /** The host's nickname, or its address if the nickname is unknown. */
@@ -73,13 +73,13 @@ const ok = (state: HostState): Assessment => ({ state, level: 'ok', fault: '', f
  * Returns the health of every host. The local host comes first, then peers by nickname, then
  * targets that have never responded.
  */
-export function judgeHosts(report: Report): JudgedHost[] {
+export function assessHostHealth(report: Report): HostHealth[] {
   const { Router: router, WeaveNet: own } = report;
   const connections = new Connections(report);
   // After a restart, the nicknames of offline hosts are only available from the member list.
   const known = new Map(own?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
-  const assess = (name: string, nickname: string, absentSeconds: number | null): JudgedHost => {
+  const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
     const connection = connections.to(name);
     const address = () => (connection === null ? '' : connections.addressOf(connection));
     const host = { name, nickname: nickname || known.get(name) || address() || name, connection };
@@ -118,10 +118,10 @@ export function judgeHosts(report: Report): JudgedHost[] {
   const healthyNicknames = new Set(
     hosts.flatMap(({ level, nickname }) => (level === 'ok' ? nickname : [])),
   );
-  const withSuggestedFix = (host: JudgedHost): JudgedHost => {
+  const withSuggestedFix = (host: HostHealth): HostHealth => {
     if (host.level !== 'fault' || host.fix !== null || !healthyNicknames.has(host.nickname))
       return host;
-    const { text, fix } = faultOf('namesake');
+    const { text, fix } = describeFault('namesake');
     return { ...host, fault: `${host.fault}; ${text}`, fix: fix(host.name ?? '', 0, 'connected') };
   };
   return [
@@ -143,7 +143,7 @@ function assessUnreachable(direct: Assessment | null, seconds: number | null): A
   return { ...direct, fault: `unreachable${since}: ${direct.fault}` };
 }
 
-export function standingOf({ Router: router, WeaveNet: own }: Report): Standing {
+export function getMembershipState({ Router: router, WeaveNet: own }: Report): MembershipState {
   if (router.Connections?.some(({ State }) => State === 'established')) return 'connected';
   const members = own?.Members?.Hosts.filter(({ HasLeft }) => !HasLeft);
   return (members ?? own?.Ipam?.Owners ?? []).length > 1 ? 'cut off' : 'new';
@@ -154,7 +154,7 @@ class Connections {
   readonly #connections: readonly ReportConnection[];
   readonly #extras: readonly Extra[];
   readonly #hasPassword: boolean;
-  readonly #standing: Standing;
+  readonly #standing: MembershipState;
   readonly #byPeer = new Map<string, number>();
 
   constructor(report: Report) {
@@ -163,7 +163,7 @@ class Connections {
     this.#hasPassword = router.Encryption;
     // `WeaveNet.Connections` has the same order as `Router.Connections`.
     this.#extras = own?.Connections ?? [];
-    this.#standing = standingOf(report);
+    this.#standing = getMembershipState(report);
     for (const [index, { Peer }] of this.#extras.entries()) {
       if (Peer === null || Peer === undefined) continue;
       // Prefer the established connection. A peer may also have failed attempts at other addresses.
@@ -176,7 +176,7 @@ class Connections {
   }
 
   addressOf(index: number): string {
-    return hostOf(this.#connections[index]?.Address ?? '');
+    return targetHost(this.#connections[index]?.Address ?? '');
   }
 
   isEstablished(index: number | null): boolean {
@@ -197,11 +197,12 @@ class Connections {
       // An inbound attempt from the host shows that it is running again, even if the attempt
       // failed.
       const call = this.#connections.findIndex(
-        ({ Outbound, Address }) => !Outbound && hostOf(Address) === hostOf(connection.Address),
+        ({ Outbound, Address }) =>
+          !Outbound && targetHost(Address) === targetHost(connection.Address),
       );
       return call < 0 ? ok('stopped') : this.assess(call);
     }
-    const { fault, fix } = explainFault(connection, extra, this.#standing);
+    const { fault, fix } = explainConnectionFault(connection, extra, this.#standing);
     if (connection.State === 'connecting' || connection.State === 'waiting') {
       return { state: 'connecting', level: 'warning', fault: 'not connected yet', fix: null };
     }
@@ -213,7 +214,7 @@ class Connections {
    * Classifies outbound connections to peers that are unidentified or missing from `hosts`. Inbound
    * attempts are ignored because any host, even a removed one, can make them.
    */
-  assessUnknownTargets(hosts: ReadonlySet<string | null>): JudgedHost[] {
+  assessUnknownTargets(hosts: ReadonlySet<string | null>): HostHealth[] {
     return this.#connections.flatMap(({ Outbound, Address }, connection) => {
       const { Peer: name = null, NickName = '', ErrorCode } = this.#extras[connection] ?? {};
       // Hosts often share one peer list, so the list may include this host.
@@ -236,14 +237,14 @@ function assessEstablished(
     Probes: probes = 0,
   } = extra?.RoundTrip ?? {};
   const degraded = (state: 'lossy' | 'slow', measurement: string): Assessment => {
-    const { text, fix } = faultOf(state);
-    const remedy = fix(hostOf(Address), 0, 'connected');
+    const { text, fix } = describeFault(state);
+    const remedy = fix(targetHost(Address), 0, 'connected');
     return { state, level: 'warning', fault: `${measurement} ${text}`, fix: remedy };
   };
   const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
   if (isCertain && loss >= LOSS_PERCENT) return degraded('lossy', `${loss} %`);
   if (ms !== null && ms >= SLOW_MS) return degraded('slow', `${Math.round(ms)} ms`);
-  return ok(isPlain(Attrs, hasPassword) ? 'unencrypted' : 'connected');
+  return ok(isUnencryptedConnection(Attrs, hasPassword) ? 'unencrypted' : 'connected');
 }
 
 /**
@@ -251,5 +252,8 @@ function assessEstablished(
  * overlay only reports this once it knows the MTU. Until then, a network with a password is assumed
  * to be encrypted.
  */
-export const isPlain = (attributes: ReportConnection['Attrs'], hasPassword: boolean): boolean =>
+export const isUnencryptedConnection = (
+  attributes: ReportConnection['Attrs'],
+  hasPassword: boolean,
+): boolean =>
   attributes?.['encrypted'] !== true && (attributes?.['mtu'] !== undefined || !hasPassword);

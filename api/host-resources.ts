@@ -28,11 +28,11 @@ export const RULE_TABLE = 'weave-rules';
  */
 export const ROUTING_PROTOCOL = 87;
 /** ID of the routing table for reply traffic ("WN" in ASCII). See host/linux/reply-routes.ts. */
-export const ANSWER_TABLE = 0x574e;
+export const REPLY_ROUTING_TABLE = 0x574e;
 /** ID of the routing table for underlay traffic. See host/linux/underlay-routes.ts. */
-export const UNDERLAY_TABLE = 0x574f;
+export const UNDERLAY_ROUTING_TABLE = 0x574f;
 /** ID of the routing table for `weave route`. See host/linux/lan-routes.ts. */
-export const LAN_TABLE = 0x5750;
+export const LAN_ROUTING_TABLE = 0x5750;
 
 /** Unix sockets on which Docker discovers the network plugins. */
 export const PLUGIN_SOCKETS = {
@@ -41,7 +41,7 @@ export const PLUGIN_SOCKETS = {
 } as const;
 
 /** Reports whether a systemd unit file starts this router rather than, for example, Weave Net 2. */
-export const isOwnUnit = (unitFile: string): boolean =>
+export const isWeaveRouterUnit = (unitFile: string): boolean =>
   /^ExecStart=.*(\/weaver|\/router\/main\.js)\b/m.test(unitFile);
 
 /** Names of the router's state files. Each path is `--db-prefix` followed by the name. */
@@ -66,9 +66,9 @@ export const StateFile = {
 } as const;
 
 /**
- * Directory that holds copies of the state files for a dry run. See router/process/rehearsal.ts.
+ * Directory that holds copies of the state files for a dry run. See router/process/dry-run.ts.
  */
-export const REHEARSAL_FOLDER = 'rehearsal';
+export const DRY_RUN_DIRECTORY = 'rehearsal';
 
 export interface FaultRecord {
   /** The router's PID and start time. */
@@ -80,4 +80,4 @@ export interface FaultRecord {
 /**
  * Database files of Weave Net 2, on plain hosts and Kubernetes nodes. They also use `--db-prefix`.
  */
-export const ORIGINAL_DATABASES = ['data.db', '-netdata.db'] as const;
+export const LEGACY_DATABASE_FILES = ['data.db', '-netdata.db'] as const;

@@ -12,7 +12,7 @@ export const TOKEN_ID_BYTES = 8;
 export const TOKEN_SECRET_BYTES = 16;
 const ISSUER_OFFSET = TOKEN_ID_BYTES + TOKEN_SECRET_BYTES;
 /** Length of the 40 token bytes when encoded as base64url. */
-export const TOKEN_LETTERS = 54;
+export const TOKEN_BASE64_LENGTH = 54;
 
 export interface JoinToken {
   readonly id: Uint8Array;
@@ -30,7 +30,7 @@ export function parseJoinToken(text: string): JoinToken | null {
   const encoded = text.slice(PREFIX.length);
   if (!text.startsWith(PREFIX) || !/^[\w-]+$/.test(encoded)) return null;
   const bytes = new Uint8Array(Buffer.from(encoded, 'base64url'));
-  if (encoded.length !== TOKEN_LETTERS || bytes.length !== ISSUER_OFFSET + HOST_ID_BYTES)
+  if (encoded.length !== TOKEN_BASE64_LENGTH || bytes.length !== ISSUER_OFFSET + HOST_ID_BYTES)
     return null;
   return {
     id: bytes.slice(0, TOKEN_ID_BYTES),

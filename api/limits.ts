@@ -17,10 +17,10 @@ export const MAX_TARGET_CHARS = 4096;
 export const MAX_WAITING_REQUESTS = 192;
 
 /** Maximum size of a response. This is enough for the report of a network with 1,000 peers. */
-export const MAX_ANSWER_BYTES = 512 * 1024 * 1024;
+export const MAX_API_RESPONSE_BYTES = 512 * 1024 * 1024;
 export const CONNECT_TIMEOUT_MS = 3_000;
 /** Timeout for requests that the router serves from memory. */
-export const ANSWER_TIMEOUT_MS = 10_000;
+export const API_RESPONSE_TIMEOUT_MS = 10_000;
 /** Timeout for requests that resolve names, query peers or reconfigure host interfaces. */
 export const CHANGE_TIMEOUT_MS = 60_000;
 /** Timeout for CNI requests. Container runtimes give up on a plugin after two to four minutes. */
@@ -30,4 +30,4 @@ export const CNI_TIMEOUT_MS = 100_000;
  * How long rendered metrics are cached. Rendering takes tens of milliseconds, and any client that
  * can reach the node, including a pod, may scrape them.
  */
-export const METRICS_VALID_MS = 1000;
+export const METRICS_CACHE_TTL_MS = 1000;

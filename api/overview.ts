@@ -4,18 +4,18 @@
  * `hosts`.
  */
 import { getEndpoint } from '../core/json-endpoint.js';
-import type { HostState, Level } from './host-health.js';
+import type { HealthLevel, HostState } from './host-health.js';
 
 /** These endpoints are read-only, and the status listener serves them too. */
 export const OverviewEndpoints = {
   overview: getEndpoint<Overview>('/overview'),
-  history: getEndpoint<NetworkPast>('/history'),
+  history: getEndpoint<NetworkHistory>('/history'),
 };
 
 export interface Overview {
   readonly version: string;
   /** One-line summary of the network's health, without a trailing full stop. */
-  readonly summary: { readonly level: Level; readonly text: string };
+  readonly summary: { readonly level: HealthLevel; readonly text: string };
   /** Current problems, most severe first. */
   readonly problems: readonly OverviewProblem[];
   /** All known hosts, starting with the local host. */
@@ -49,7 +49,7 @@ export const LinkState = {
 } as const;
 
 export interface OverviewProblem {
-  readonly level: Level;
+  readonly level: HealthLevel;
   /** Indexes of the affected hosts. */
   readonly hosts: readonly number[];
   readonly text: string;
@@ -64,7 +64,7 @@ export interface OverviewHost {
   readonly name: string | null;
   readonly nickname: string;
   readonly state: HostState;
-  readonly level: Level;
+  readonly level: HealthLevel;
   /** Description of the problem without a trailing full stop, or empty if the host is healthy. */
   readonly fault: string;
   /** The host's overlay address without a prefix length, or null if unknown. */
@@ -108,7 +108,7 @@ export interface OverviewWorkload {
 export interface NetworkEvent {
   /** Time of the event, as a Unix timestamp. */
   readonly atSeconds: number;
-  readonly level: Level;
+  readonly level: HealthLevel;
   /** Nickname of the affected host. */
   readonly host: string;
   /** Description of the event, without the host name. */
@@ -116,7 +116,7 @@ export interface NetworkEvent {
 }
 
 /** The reply to `GET /history`. */
-export interface NetworkPast {
+export interface NetworkHistory {
   /** Connection history, keyed by peer name. */
   readonly hosts: { readonly [peer: string]: HostHistory };
   /**
@@ -128,15 +128,18 @@ export interface NetworkPast {
   readonly roundTrips: { readonly [from: string]: string };
 }
 
-export const ROUND_TRIP = { leastMs: 0.1, step: 1.25 } as const;
+export const RTT_ENCODING = { leastMs: 0.1, step: 1.25 } as const;
 
 /** Decodes a packed RTT list into a map from peer name to milliseconds. */
-export function readRoundTrips(base64: string): ReadonlyMap<string, number> {
+export function decodeRoundTripTimes(base64: string): ReadonlyMap<string, number> {
   const bytes = [...atob(base64)].map((char) => char.charCodeAt(0));
   const found = new Map<string, number>();
   for (let at = 0; at + 7 <= bytes.length; at += 7) {
     const name = bytes.slice(at, at + 6).map((byte) => byte.toString(16).padStart(2, '0'));
-    found.set(name.join(':'), ROUND_TRIP.leastMs * ROUND_TRIP.step ** (bytes[at + 6] as number));
+    found.set(
+      name.join(':'),
+      RTT_ENCODING.leastMs * RTT_ENCODING.step ** (bytes[at + 6] as number),
+    );
   }
   return found;
 }
@@ -149,7 +152,7 @@ export interface HostHistory {
   /**
    * Worst health level in each minute. The RTT and loss values are also the worst in each minute.
    */
-  readonly levels: readonly (Level | null)[];
+  readonly levels: readonly (HealthLevel | null)[];
   readonly milliseconds: readonly (number | null)[];
   readonly lossPercent: readonly (number | null)[];
   /** Total bytes sent and received in each minute. */

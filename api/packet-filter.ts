@@ -6,7 +6,7 @@ export const PacketFilterEndpoints = {
   probe: postEndpoint<PacketFilterRequest, PacketFilterReply>('/packet-filter'),
 };
 
-export interface PacketQuestion {
+export interface ProbePacket {
   /** Source IP address, or null for this host. */
   readonly from: string | null;
   readonly fromPort: number;
@@ -16,9 +16,9 @@ export interface PacketQuestion {
   readonly protocol: 'tcp' | 'udp';
 }
 
-export interface PacketRefusal {
+export interface FirewallDrop {
   /** Whether the firewall dropped the reply rather than the original packet. */
-  readonly isAnswer: boolean;
+  readonly isReply: boolean;
   /** The chain that dropped the packet, as `FAMILY TABLE CHAIN`, or null if it was not nftables. */
   readonly chain: string | null;
   /** The matching rule in `nft` syntax, or null if the chain's default policy applied. */
@@ -29,13 +29,13 @@ export interface PacketRefusal {
 
 export interface PacketVerdict {
   /** Where the packet was dropped, or null if it was accepted. */
-  readonly refusal: PacketRefusal | null;
+  readonly refusal: FirewallDrop | null;
   /** The source address seen by the receiver, or null if the packet did not arrive. */
   readonly source: string | null;
 }
 
 export interface PacketFilterRequest {
-  readonly packets: readonly PacketQuestion[];
+  readonly packets: readonly ProbePacket[];
 }
 
 export interface PacketFilterReply {
@@ -43,4 +43,4 @@ export interface PacketFilterReply {
   readonly verdicts: readonly PacketVerdict[];
 }
 
-export const MAX_PACKETS = 64;
+export const MAX_PROBE_PACKETS = 64;

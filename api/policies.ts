@@ -2,19 +2,19 @@
 import { RequestError } from '../core/errors.js';
 import { getEndpoint } from '../core/json-endpoint.js';
 
-export const POLICIES_OFF =
+export const POLICIES_DISABLED_MESSAGE =
   'Kubernetes network policies are not enabled on this router (see --expect-npc)';
 
 export const PolicyEndpoints = {
   /** The data behind `weave status npc`. Clients print it without interpreting it. */
-  report: getEndpoint<unknown>('/npc/report', { disabledMessage: POLICIES_OFF }),
+  report: getEndpoint<unknown>('/npc/report', { disabledMessage: POLICIES_DISABLED_MESSAGE }),
   /**
    * Explains whether the policies allow a connection. `from` and `to` are pods (`namespace/name`),
    * other workloads or addresses. `port` has the form `80/tcp`, and may be empty.
    */
   explain: getEndpoint<ExplainReply, 'from' | 'to' | 'port'>('/npc/explain', {
     query: ['from', 'to', 'port'],
-    disabledMessage: POLICIES_OFF,
+    disabledMessage: POLICIES_DISABLED_MESSAGE,
   }),
 };
 
@@ -28,14 +28,14 @@ export interface ExplainReply {
 
 const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
 
-export interface PortText {
+export interface PortSpec {
   /** The port number, or null if `name` refers to a named port of the destination. */
   readonly number: number | null;
   readonly name: string;
   readonly protocol: (typeof PROTOCOLS)[number];
 }
 
-export const invalidPort = (text: string): RequestError =>
+export const invalidPortError = (text: string): RequestError =>
   new RequestError(
     'port-invalid',
     `expected PORT[/tcp|udp|sctp] or a named port of the destination, got "${text.slice(0, 100)}"`,
@@ -45,11 +45,11 @@ export const invalidPort = (text: string): RequestError =>
  * Parses a port such as `80`, `80/udp` or `http`.
  * @throws {RequestError} `port-invalid` if it is malformed.
  */
-export function parsePort(text: string): PortText {
+export function parsePort(text: string): PortSpec {
   const [name = '', protocolName = 'tcp', ...more] = text.split('/');
   const protocol = PROTOCOLS.find((one) => one === protocolName.toUpperCase());
   const number = /^\d+$/.test(name) ? Number(name) : null;
   const isPort = number === null ? /^[a-z0-9-]+$/i.test(name) : number > 0 && number < 65_536;
-  if (protocol === undefined || more.length > 0 || !isPort) throw invalidPort(text);
+  if (protocol === undefined || more.length > 0 || !isPort) throw invalidPortError(text);
   return { number, name, protocol };
 }

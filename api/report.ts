@@ -186,7 +186,7 @@ export interface ReportIpamExtras {
   /** Workloads that were renumbered in the last few minutes, as `NAME: ADDRESS -> ADDRESS`. */
   readonly Renumbered: readonly string[];
   /** Why allocation is paused even though addresses are free, or null if it is not paused. */
-  readonly Held: string | null;
+  readonly PausedReason: string | null;
   readonly RingEntries: number;
   readonly Saves: number;
   readonly SaveFailures: number;
@@ -195,13 +195,13 @@ export interface ReportIpamExtras {
 }
 
 /** State of port security, which restricts what workloads may send. See docs/security.md. */
-export interface ReportPorts {
+export interface ReportPortSecurity {
   /** `on`, or `failed` if the kernel rejected the rules. */
   readonly State: string;
   /** Number of Kubernetes pods that are restricted to their own source addresses. */
   readonly Pods: number;
   /** Number of pods that are isolated until their network policies are applied. */
-  readonly Closed: number;
+  readonly Isolated: number;
   /** Dropped frame counts, by bridge port and reason. */
   readonly Dropped: readonly {
     readonly Port: string;
@@ -249,7 +249,7 @@ export interface ReportRoundTrip {
    * means that a legacy peer replies over TCP, which inflates the RTT and only measures one-way
    * loss.
    */
-  readonly AnsweredBy: 'datagram' | 'control';
+  readonly ReplyPath: 'datagram' | 'control';
 }
 
 /** The network's members. Each is listed with its host key fingerprint for manual verification. */
@@ -266,7 +266,7 @@ export interface ReportMembers {
     /**
      * Peer name of the host that issued the join token, or null if this member joined by password.
      */
-    readonly LetInBy: string | null;
+    readonly AdmittedBy: string | null;
     /**
      * When the member joined. Null unless it joined within the last day without a token from this
      * host.
@@ -305,7 +305,7 @@ export interface ReportMulticast {
       /** Number of frame copies sent to other hosts. */
       readonly Copies: number;
       /** Number of copies sent to hosts that receive all groups but have not joined this one. */
-      readonly UnaskedCopies: number;
+      readonly FloodedCopies: number;
       /** Number of copies for such hosts that were dropped by the rate limit. */
       readonly DroppedCopies: number;
       /**
@@ -316,7 +316,7 @@ export interface ReportMulticast {
     }[];
   }[];
   /** Hosts that receive all multicast groups. */
-  readonly Everything: readonly {
+  readonly FloodedHosts: readonly {
     readonly Peer: string;
     readonly NickName: string;
     /** Why the host receives all groups, for example because it runs Weave Net 2. */
@@ -344,7 +344,7 @@ export interface ReportExtras {
     readonly RoundTrip: ReportRoundTrip | null;
   }[];
   /** Peers that are reached through a relay because no direct link could be established. */
-  readonly Detours?: readonly { readonly Peer: string; readonly Reason: string }[];
+  readonly RelayedPeers?: readonly { readonly Peer: string; readonly Reason: string }[];
   /** The network's members, or null if the network has no password. */
   readonly Members?: ReportMembers | null;
   /** The version and uptime announced by each router. Legacy peers are not listed. */
@@ -366,7 +366,7 @@ export interface ReportExtras {
       }[]
     | null;
   /** Port security state, or null until the host network has been set up. */
-  readonly Ports: ReportPorts | null;
+  readonly Ports: ReportPortSecurity | null;
   /** Pod network state, or null if this host is not a Kubernetes node. */
   readonly PodNetwork?: ReportPodNetwork | null;
   /** Status of the DHCP server for VMs, or null if no VM has requested an address. */
@@ -382,7 +382,7 @@ export interface ReportExtras {
     readonly FramesInjected: number;
     readonly DatagramsSealed: number;
     readonly DatagramsOpened: number;
-    readonly KeyChanges: number;
+    readonly Rekeys: number;
     readonly MacMoves: number;
     /**
      * Frames whose source MAC was not learnt because the sending peer introduced too many new MACs.
@@ -392,7 +392,7 @@ export interface ReportExtras {
      * ARP requests and neighbour solicitations that were unicast to the address's owner instead of
      * flooded.
      */
-    readonly OwnersAsked: number;
+    readonly UnicastArpRequests: number;
     readonly MssClamped: number;
     /** The state of each kernel offload, such as GSO. */
     readonly Offloads: readonly {
@@ -437,7 +437,7 @@ export interface ReportExtras {
     /** This host's overlay address, or null if it has none. */
     readonly Address: string | null;
     /** Whether an address will be assigned automatically, possibly once a peer is reachable. */
-    readonly IsComing: boolean;
+    readonly IsPending: boolean;
     /** Why no address can be assigned. Null if the host has an address or does not need one. */
     readonly Fault: string | null;
   };

@@ -4,7 +4,7 @@
  */
 import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './defaults.js';
 
-export type Endpoint =
+export type ApiAddress =
   | { readonly kind: 'unix'; readonly path: string }
   | {
       readonly kind: 'tcp';
@@ -18,7 +18,7 @@ export type Endpoint =
     };
 
 /** Parses `host`, `:port`, `host:port` or the absolute path of a Unix socket. */
-export function parseEndpoint(text: string): Endpoint {
+export function parseApiAddress(text: string): ApiAddress {
   if (text.startsWith('/')) return { kind: 'unix', path: text };
   const [, host = '', port = ''] = /^(.*?)(?::(\d+))?$/.exec(text) ?? [];
   const [defaultHost = '', defaultPort = ''] = DEFAULT_HTTP_ADDRESS.split(':');
@@ -35,21 +35,21 @@ export function parseEndpoint(text: string): Endpoint {
  * tried, because a different router may be listening there.
  * @param option The value of `--socket`, which may also be `host:port`.
  */
-export function endpointsToTry(
+export function candidateApiAddresses(
   option: string | null,
   env: Readonly<Record<string, string | undefined>>,
-): Endpoint[] {
-  if (option !== null) return [parseEndpoint(option)];
+): ApiAddress[] {
+  if (option !== null) return [parseApiAddress(option)];
   const named = [env['WEAVE_SOCKET'], env['WEAVE_HTTP_ADDR']].filter(
     (text): text is string => text !== undefined && text !== '',
   );
-  if (named.length > 0) return named.map(parseEndpoint);
-  const guess = parseEndpoint(DEFAULT_HTTP_ADDRESS);
+  if (named.length > 0) return named.map(parseApiAddress);
+  const guess = parseApiAddress(DEFAULT_HTTP_ADDRESS);
   return [
-    parseEndpoint(DEFAULT_SOCKET_PATH),
+    parseApiAddress(DEFAULT_SOCKET_PATH),
     guess.kind === 'tcp' ? { ...guess, isGuess: true } : guess,
   ];
 }
 
-export const formatEndpoint = (endpoint: Endpoint): string =>
+export const formatApiAddress = (endpoint: ApiAddress): string =>
   endpoint.kind === 'unix' ? endpoint.path : `${endpoint.host}:${endpoint.port}`;

@@ -6,17 +6,17 @@
 import type { JsonEndpoint } from '../core/json-endpoint.js';
 import { ApiPath, fillPath } from './http-paths.js';
 import { CHANGE_TIMEOUT_MS } from './limits.js';
-import { POLICIES_OFF } from './policies.js';
+import { POLICIES_DISABLED_MESSAGE } from './policies.js';
 import type { Report } from './report.js';
 import {
+  ApiErrorStatus,
   type ApiRequest,
-  type Pairs,
-  Refusal,
-  RequestRefused,
+  ApiResponseError,
+  type KeyValuePairs,
+  RouterUnreachableError,
   type Transport,
-  Unreachable,
 } from './transport.js';
-import { ALLOCATOR_OFF } from './workloads.js';
+import { IPAM_DISABLED_MESSAGE } from './workloads.js';
 
 const DNS_DISABLED = 'DNS is disabled on this router (--no-dns)';
 
@@ -84,8 +84,8 @@ export class RouterClient {
       return isStatus(await this.statusPage(null));
     } catch (error) {
       // A router that is still starting returns an error whose body is the status text.
-      if (error instanceof RequestRefused) return isStatus(error.message);
-      if (!(error instanceof Unreachable)) throw error;
+      if (error instanceof ApiResponseError) return isStatus(error.message);
+      if (!(error instanceof RouterUnreachableError)) throw error;
       // A timeout on the Unix socket means a slow router. A timeout on the TCP port could be any
       // program.
       const isSocket = error.endpoints.some((endpoint) => endpoint.startsWith('/'));
@@ -94,12 +94,12 @@ export class RouterClient {
   }
 
   /** Returns the reason why the router is not ready, or null if it is ready. */
-  async notReady(): Promise<string | null> {
+  async notReadyReason(): Promise<string | null> {
     try {
       await this.#get(ApiPath.ready);
       return null;
     } catch (error) {
-      if (error instanceof RequestRefused) return error.message;
+      if (error instanceof ApiResponseError) return error.message;
       throw error;
     }
   }
@@ -141,7 +141,10 @@ export class RouterClient {
     peers: readonly string[],
     { replace }: { readonly replace: boolean },
   ): Promise<void> {
-    const form: Pairs = [...peerPairs(peers), ...(replace ? ([['replace', 'true']] as const) : [])];
+    const form: KeyValuePairs = [
+      ...peerPairs(peers),
+      ...(replace ? ([['replace', 'true']] as const) : []),
+    ];
     await this.#change({ method: 'POST', path: ApiPath.connect, form });
   }
 
@@ -155,12 +158,12 @@ export class RouterClient {
 
   /** Returns the text of `weave status npc`. */
   async policyStatus(): Promise<string> {
-    return await this.#get(ApiPath.policies, POLICIES_OFF);
+    return await this.#get(ApiPath.policies, POLICIES_DISABLED_MESSAGE);
   }
 
   /** Waits until IPAM is ready to allocate addresses. */
   async waitForAllocator(): Promise<void> {
-    await this.#call({ method: 'GET', path: ApiPath.ring, ...FOREVER }, ALLOCATOR_OFF);
+    await this.#call({ method: 'GET', path: ApiPath.ring, ...FOREVER }, IPAM_DISABLED_MESSAGE);
   }
 
   /**
@@ -168,7 +171,7 @@ export class RouterClient {
    * The router refuses if the peer may still be running.
    */
   async removePeer(name: string, options: RemovePeerOptions): Promise<string> {
-    const query: Pairs = [
+    const query: KeyValuePairs = [
       ...(options.force ? [['force', 'true'] as const] : []),
       ...(options.isDeleted === true ? [['deleted', 'true'] as const] : []),
     ];
@@ -186,7 +189,7 @@ export class RouterClient {
     { checkAlive }: { readonly checkAlive: boolean },
   ): Promise<void> {
     const request = nameRequest('PUT', record);
-    const alive: Pairs = checkAlive ? [['check-alive', 'true']] : [];
+    const alive: KeyValuePairs = checkAlive ? [['check-alive', 'true']] : [];
     await this.#call({ ...request, query: [...request.query, ...alive] }, DNS_DISABLED);
   }
 
@@ -246,8 +249,9 @@ export class RouterClient {
     const { status, body } = await this.#transport.send(request);
     if (status >= 200 && status < 300) return body;
     const text = body.trimEnd();
-    const isUnknownRoute = status === Refusal.absent && (text === '' || text.startsWith('404'));
-    throw new RequestRefused(status, isUnknownRoute ? absent : text || `status ${status}`);
+    const isUnknownRoute =
+      status === ApiErrorStatus.absent && (text === '' || text.startsWith('404'));
+    throw new ApiResponseError(status, isUnknownRoute ? absent : text || `status ${status}`);
   }
 }
 
@@ -260,21 +264,21 @@ function parseReply(text: string) {
     return JSON.parse(text);
   } catch {
     const reason = 'the response did not come from a Weave router; check the address';
-    throw new RequestRefused(Refusal.badAnswer, reason);
+    throw new ApiResponseError(ApiErrorStatus.badAnswer, reason);
   }
 }
 
-const peerPairs = (peers: readonly string[]): Pairs => peers.map((peer) => ['peer', peer]);
+const peerPairs = (peers: readonly string[]): KeyValuePairs => peers.map((peer) => ['peer', peer]);
 
 function nameRequest(
   method: 'PUT' | 'DELETE',
   { container, name, data }: NameRecord,
-): ApiRequest & { readonly query: Pairs } {
-  const fqdn: Pairs = name === null ? [] : [['fqdn', name]];
+): ApiRequest & { readonly query: KeyValuePairs } {
+  const fqdn: KeyValuePairs = name === null ? [] : [['fqdn', name]];
   if ('address' in data) {
     return { method, path: fillPath(ApiPath.nameOf, container, data.address), query: fqdn };
   }
-  const record: Pairs = [
+  const record: KeyValuePairs = [
     ['type', data.type],
     ['data', data.data],
   ];
@@ -282,5 +286,5 @@ function nameRequest(
 }
 
 /** Reports whether a request failed because the feature is disabled on the router. */
-export const isAbsent = (error: unknown): error is RequestRefused =>
-  error instanceof RequestRefused && error.status === Refusal.absent;
+export const isFeatureDisabledError = (error: unknown): error is ApiResponseError =>
+  error instanceof ApiResponseError && error.status === ApiErrorStatus.absent;

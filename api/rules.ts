@@ -40,7 +40,7 @@ export interface RuleReply {
    */
   readonly cutOff: readonly string[];
   /** Hosts to which the change restricts access. */
-  readonly closedHosts: readonly { readonly name: string; readonly isThisHost: boolean }[];
+  readonly restrictedHosts: readonly { readonly name: string; readonly isThisHost: boolean }[];
 }
 
 /** The `weave allow` section of the report. It is only present while there are rules. */
@@ -49,7 +49,7 @@ export interface ReportRules {
   /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   readonly Unenforced: readonly string[];
   /** Traffic denied on this host in the last hour, newest first. Floods are only partly counted. */
-  readonly Refused: readonly { readonly Text: string; readonly Packets: number }[];
+  readonly Denied: readonly { readonly Text: string; readonly Packets: number }[];
 }
 
 /** Body of `POST /routes`. */
@@ -67,5 +67,5 @@ export interface RouteView {
   readonly exceptions: readonly string[];
 }
 
-export const refusedLine = ({ Text, Packets }: ReportRules['Refused'][number]): string =>
+export const formatDeniedTraffic = ({ Text, Packets }: ReportRules['Denied'][number]): string =>
   `${Text} (${Packets} ${Packets === 1 ? 'packet' : 'packets'})`;

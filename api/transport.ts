@@ -3,15 +3,15 @@
  */
 import { WeaveError } from '../core/errors.js';
 
-export type Pairs = readonly (readonly [string, string])[];
+export type KeyValuePairs = readonly (readonly [string, string])[];
 
 export interface ApiRequest {
   readonly method: 'GET' | 'POST' | 'PUT' | 'DELETE';
   /** The percent-encoded path, without a query string. */
   readonly path: string;
-  readonly query?: Pairs;
+  readonly query?: KeyValuePairs;
   /** A form-encoded body. Mutually exclusive with `json`. */
-  readonly form?: Pairs;
+  readonly form?: KeyValuePairs;
   readonly json?: unknown;
   readonly accept?: string;
   /**
@@ -21,7 +21,7 @@ export interface ApiRequest {
   readonly timeoutMs?: number | null;
 }
 
-export interface ApiAnswer {
+export interface ApiResponse {
   readonly status: number;
   readonly body: string;
 }
@@ -31,7 +31,7 @@ export interface Transport {
    * Sends a request and returns the response, whatever its status.
    * @throws {RouterUnreachableError} If there is no response.
    */
-  send(request: ApiRequest): Promise<ApiAnswer>;
+  send(request: ApiRequest): Promise<ApiResponse>;
 }
 
 /**
@@ -55,7 +55,7 @@ const TEXTS: Readonly<Record<FailureReason, (where: string) => string>> = {
 };
 
 /** Thrown when none of the endpoints responded. */
-export class Unreachable extends WeaveError {
+export class RouterUnreachableError extends WeaveError {
   readonly reason: FailureReason;
   /** The endpoints that were tried, such as `127.0.0.1:6784`. */
   readonly endpoints: readonly string[];
@@ -83,7 +83,7 @@ export function failureReason(code: string): FailureReason | null {
 }
 
 /** HTTP status codes of the router's error responses. The body is a one-line explanation. */
-export const Refusal = {
+export const ApiErrorStatus = {
   badInput: 400,
   /** The feature that serves this route is disabled. */
   absent: 404,
@@ -94,7 +94,7 @@ export const Refusal = {
 } as const;
 
 /** Thrown when the router returns an error response. */
-export class RequestRefused extends WeaveError {
+export class ApiResponseError extends WeaveError {
   /** The HTTP status code. */
   readonly status: number;
 

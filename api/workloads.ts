@@ -5,7 +5,7 @@
 import { getEndpoint, postEndpoint } from '../core/json-endpoint.js';
 import type { Finding } from './findings.js';
 
-export const ALLOCATOR_OFF = 'IPAM is disabled on this router (--ipalloc-range is empty)';
+export const IPAM_DISABLED_MESSAGE = 'IPAM is disabled on this router (--ipalloc-range is empty)';
 
 export const WorkloadEndpoints = {
   /** `attach` and `expose` have no timeout because they block until an address is available. */
@@ -17,7 +17,7 @@ export const WorkloadEndpoints = {
   exposures: getEndpoint<{ readonly exposures: readonly ExposureView[] }>('/exposures'),
   /** Lists pending IPAM requests and problems. */
   ipamCheck: getEndpoint<{ readonly findings: readonly Finding[] }>('/ipam/check', {
-    disabledMessage: ALLOCATOR_OFF,
+    disabledMessage: IPAM_DISABLED_MESSAGE,
   }),
 };
 
@@ -27,19 +27,19 @@ export const WorkloadEndpoints = {
  * address comes with a derived IPv6 address. Requesting an address or subnet in the network's IPv6
  * range assigns no IPv4 address.
  */
-export type AddressText = string;
+export type AddressSpec = string;
 
 const IPV4_CIDR = String.raw`\d{1,3}(?:\.\d{1,3}){3}\/\d{1,2}`;
 const IPV6_CIDR = String.raw`[\da-fA-F.]*:[\da-fA-F:.]*\/\d{1,3}`;
 /** Matches the syntax of an address request. The router does the full validation. */
-export const ADDRESS_FORM = new RegExp(
+export const ADDRESS_SPEC_PATTERN = new RegExp(
   `^(?:net:default|(?:net:|ip:)?(?:${IPV4_CIDR}|${IPV6_CIDR}))$`,
 );
 
 /**
  * Entries to restore in a container's /etc/hosts, which the engine regenerates on every restart.
  */
-export interface HostsWishes {
+export interface EtcHostsSpec {
   /** Whether to map the container's own names to its overlay addresses. */
   readonly own: boolean;
   /** Additional entries, each formatted as `ADDRESS<tab>NAME`. */
@@ -54,7 +54,7 @@ export interface AttachRequest {
   /** The workload: a network namespace (name or path), a PID or a container ID. */
   readonly target: string;
   /** The requested addresses. An empty list means `net:default`. */
-  readonly addresses: readonly AddressText[];
+  readonly addresses: readonly AddressSpec[];
   readonly options?:
     | {
         /** Whether to route multicast (224.0.0.0/4) through the overlay. Defaults to true. */
@@ -78,7 +78,7 @@ export interface AttachRequest {
          * The entries that the client writes to the container's /etc/hosts after attaching. The
          * router restores them when the container restarts. Defaults to null, meaning no entries.
          */
-        readonly hosts?: HostsWishes | null | undefined;
+        readonly hosts?: EtcHostsSpec | null | undefined;
       }
     | undefined;
 }
@@ -86,12 +86,12 @@ export interface AttachRequest {
 /** Body of `POST /detach`. Here, a `net:` request selects all addresses in that subnet. */
 export interface DetachRequest {
   readonly target: string;
-  readonly addresses: readonly AddressText[];
+  readonly addresses: readonly AddressSpec[];
 }
 
 /** Body of `POST /expose`. The response is an `AddressesReply`. */
 export interface ExposeRequest {
-  readonly addresses: readonly AddressText[];
+  readonly addresses: readonly AddressSpec[];
   /** Whether to masquerade workload traffic to other networks. Defaults to true. */
   readonly masquerade?: boolean | undefined;
   /** Whether the specified addresses may deliberately be in use elsewhere. */
@@ -100,7 +100,7 @@ export interface ExposeRequest {
 
 /** Body of `POST /hide`. The response is an `AddressesReply`. */
 export interface HideRequest {
-  readonly addresses: readonly AddressText[];
+  readonly addresses: readonly AddressSpec[];
 }
 
 export interface AddressesReply {

@@ -18,11 +18,11 @@ import {
   waitLanes,
 } from '../test/support/lab/lanes.js';
 import { switchedHosts } from '../test/support/lab/topologies.js';
-import { describeMachine, machineLine } from './machine.js';
+import { describeMachine, formatMachineSummary } from './machine.js';
 import { measureTcp, startTcpServer } from './measure/tcp.js';
-import { AGENT } from './measure/udp.js';
+import { UDP_AGENT_PATH } from './measure/udp.js';
 import { median } from './report/statistics.js';
-import { Setting } from './setting.js';
+import { BenchNetwork } from './setting.js';
 
 const WARM_UP_SECONDS = 5;
 const SECONDS = 5;
@@ -71,7 +71,7 @@ function dataPlaneSeconds(hosts: readonly Host[]): number {
 }
 
 async function measureSpeed(lanes: number): Promise<Figures> {
-  const setting = new Setting({ jumbo: false }, '');
+  const setting = new BenchNetwork({ jumbo: false }, '');
   const { lab } = setting;
   try {
     const hosts = setting.hosts.map(
@@ -92,7 +92,13 @@ async function measureSpeed(lanes: number): Promise<Figures> {
     const flood = async (seconds: number): Promise<number> => {
       const dropped = setFirewall(hosts[1], 'meta length > 20000 counter drop');
       const load = [UDP_PORTS, UDP_BYTES, seconds, 0, UDP_GROUP].map(String);
-      await system.from.exec([process.execPath, AGENT, 'send', system.to.address, ...load]);
+      await system.from.exec([
+        process.execPath,
+        UDP_AGENT_PATH,
+        'send',
+        system.to.address,
+        ...load,
+      ]);
       return (((await dropped())[0] ?? 0) * 8) / seconds / 1e9;
     };
     await flood(2);
@@ -124,7 +130,7 @@ async function measureFaults(lanes: number): Promise<Figures> {
   }
 }
 
-console.log(machineLine(describeMachine(), new Date().toISOString().slice(0, 10)));
+console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
 const samples = counts.map((): Figures[] => []);
 for (let round = 1; round <= Number(values.rounds); round++) {
   for (const [index, lanes] of counts.entries()) {

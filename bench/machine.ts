@@ -1,8 +1,8 @@
 /** Describes the hardware and software that the benchmark runs on. */
 import { availableParallelism, cpus, loadavg, release, totalmem } from 'node:os';
-import type { Machine } from './sample.js';
+import type { MachineInfo } from './sample.js';
 
-export function describeMachine(): Machine {
+export function describeMachine(): MachineInfo {
   return {
     cpu: cpus()[0]?.model.trim() ?? 'unknown',
     processors: availableParallelism(),
@@ -13,7 +13,7 @@ export function describeMachine(): Machine {
   };
 }
 
-export function machineLine(machine: Machine, date: string): string {
+export function formatMachineSummary(machine: MachineInfo, date: string): string {
   const { cpu, processors, kernel, node, memoryMb } = machine;
   return `${processors} × ${cpu}, ${memoryMb} MB, Linux ${kernel}, Node ${node}, ${date}`;
 }

@@ -7,13 +7,23 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { errorText } from '../core/errors.js';
 import { measureLatency, waitReachable } from './measure/latency.js';
 import { readResidentMb } from './measure/processor.js';
-import { startStolenShare, waitQuiet } from './measure/quiet.js';
+import { trackStealTime, waitForIdleCpu } from './measure/quiet.js';
 import { measureTcp, startTcpServer } from './measure/tcp.js';
-import { largePayloadBytes, measureUdp, QUIC, smallPayloadBytes } from './measure/udp.js';
-import { type BenchOptions, type Effort, effortOf } from './options.js';
-import { type MeasureKey, noValues, type Sample, type Values } from './sample.js';
-import { Setting } from './setting.js';
-import type { RunningSystem, System } from './system.js';
+import {
+  largePayloadBytes,
+  measureUdp,
+  QUIC_TRAFFIC_PROFILE,
+  smallPayloadBytes,
+} from './measure/udp.js';
+import { type BenchOptions, selectTestDurations, type TestDurations } from './options.js';
+import {
+  type BenchMetricKey,
+  type BenchMetricValues,
+  type BenchSample,
+  emptyMetricValues,
+} from './sample.js';
+import { BenchNetwork } from './setting.js';
+import type { BenchmarkedSystem, RunningSystem } from './system.js';
 
 const WARM_UP_SECONDS = 3;
 const PACED_SHARE = 0.8;
@@ -21,7 +31,7 @@ const PACED_SHARE = 0.8;
 const QUIET_LIMIT_MS = 6_000;
 const QUICK_QUIET_LIMIT_MS = 2_000;
 
-export interface MeasureModules {
+export interface MeasureDeps {
   readonly keepFolder: string;
   /** Called with the name of each step when the step begins. */
   readonly progress: (step: string) => void;
@@ -32,16 +42,16 @@ export interface MeasureModules {
  * @throws {Error} If the system fails to start. The message includes the tail of each log.
  */
 export async function measureSystem(
-  system: System,
+  system: BenchmarkedSystem,
   round: number,
   options: BenchOptions,
-  modules: MeasureModules,
-): Promise<Sample> {
-  modules.progress('waiting for the machine to become idle');
-  const busyBefore = await waitQuiet(options.quick ? QUICK_QUIET_LIMIT_MS : QUIET_LIMIT_MS);
-  const setting = new Setting(options, modules.keepFolder);
+  deps: MeasureDeps,
+): Promise<BenchSample> {
+  deps.progress('waiting for the machine to become idle');
+  const busyBefore = await waitForIdleCpu(options.quick ? QUICK_QUIET_LIMIT_MS : QUIET_LIMIT_MS);
+  const setting = new BenchNetwork(options, deps.keepFolder);
   try {
-    modules.progress('start');
+    deps.progress('start');
     let running: RunningSystem;
     try {
       running = await system.start(setting);
@@ -50,12 +60,12 @@ export async function measureSystem(
       throw new Error(`${errorText(error)} — ${setting.logTails()}`);
     }
     const notes = running.note === undefined ? [] : [running.note];
-    const values = noValues();
-    const effort = effortOf(options);
-    modules.progress('settling');
+    const values = emptyMetricValues();
+    const effort = selectTestDurations(options);
+    deps.progress('settling');
     await delay(effort.settleMs);
-    const stolenShare = startStolenShare();
-    await takeMeasures(setting, running, effort, { values, notes }, modules.progress);
+    const stolenShare = trackStealTime();
+    await takeMeasures(setting, running, effort, { values, notes }, deps.progress);
     const otherShare = Math.max(busyBefore, stolenShare());
     return { system: system.id, round, values, otherShare, notes };
   } finally {
@@ -64,19 +74,22 @@ export async function measureSystem(
 }
 
 interface Collected {
-  readonly values: Values;
+  readonly values: BenchMetricValues;
   readonly notes: string[];
 }
 
 async function takeMeasures(
-  setting: Setting,
+  setting: BenchNetwork,
   running: RunningSystem,
-  effort: Effort,
+  effort: TestDurations,
   { values, notes }: Collected,
   progress: (step: string) => void,
 ): Promise<void> {
   const { lab } = setting;
-  const step = async (name: string, take: () => Promise<Partial<Values>>): Promise<void> => {
+  const step = async (
+    name: string,
+    take: () => Promise<Partial<BenchMetricValues>>,
+  ): Promise<void> => {
     progress(name);
     try {
       Object.assign(values, await take());
@@ -112,8 +125,8 @@ async function takeMeasures(
   });
   const udpPair = async (
     payloadBytes: number,
-    fps: MeasureKey,
-    loss: MeasureKey,
+    fps: BenchMetricKey,
+    loss: BenchMetricKey,
   ): Promise<void> => {
     const datagrams = { payloadBytes, group: 1 };
     await step(`UDP ${payloadBytes}`, async () => {
@@ -131,10 +144,16 @@ async function takeMeasures(
   await udpPair(smallPayloadBytes, 'smallFps', 'smallLossPercent');
   await udpPair(largePayloadBytes(setting.workloadMtu), 'largeFps', 'largeLossPercent');
   await step('batched UDP', async () => {
-    const flood = await measureUdp(lab, running, QUIC, effort.floodSeconds, 0);
+    const flood = await measureUdp(lab, running, QUIC_TRAFFIC_PROFILE, effort.floodSeconds, 0);
     // Measure CPU time at a rate without loss, as a congestion-controlled protocol would send.
     const pace = flood.framesPerSecond * PACED_SHARE;
-    const paced = await measureUdp(lab, running, QUIC, 2 * effort.pacedSeconds, pace);
+    const paced = await measureUdp(
+      lab,
+      running,
+      QUIC_TRAFFIC_PROFILE,
+      2 * effort.pacedSeconds,
+      pace,
+    );
     return { quicMbps: flood.megabits, quicCpuPerGb: paced.machineSecondsPerGb };
   });
   values.residentLoadedMb = readResidentMb(running.pids);

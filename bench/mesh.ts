@@ -11,7 +11,7 @@ import { availableParallelism, cpus } from 'node:os';
 import { parseProgramOptions } from '../core/io/program-options.js';
 import { type Host, ownRouter, type RouterKind } from '../test/support/lab/host.js';
 import { Lab } from '../test/support/lab/lab.js';
-import { realRouter } from '../test/support/lab/real-router.js';
+import { legacyRouter } from '../test/support/lab/real-router.js';
 import { switchedHosts } from '../test/support/lab/topologies.js';
 import { Workload } from '../test/support/lab/workload.js';
 import { FINE_INTERVAL_MS, holdFor, waitFor } from '../test/support/wait.js';
@@ -180,7 +180,7 @@ if (missing.length > 0) {
   process.exit(2);
 }
 const contenders: Contender[] = [{ label: 'ours', kind: ownRouter }];
-if (options.real !== '') contenders.push({ label: 'original', kind: realRouter(options.real) });
+if (options.real !== '') contenders.push({ label: 'original', kind: legacyRouter(options.real) });
 const rounds: Round[] = [];
 for (let index = 1; index <= Number(options.rounds); index += 1) {
   for (const sealed of [true, false]) {

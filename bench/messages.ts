@@ -9,18 +9,18 @@ import { ByteWriter, utf8 } from '../core/bytes.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
-import { addressCodec } from '../dns/legacy/gossip-codec.js';
-import { encodeNames } from '../dns/name-pages.js';
-import { decodeState, encodeState, MAX_RING_ENTRIES } from '../ipam/peers/codec.js';
-import * as pages from '../mesh/book/page.js';
+import { nameserverGossipCodec } from '../dns/legacy/gossip-codec.js';
+import { encodeNames } from '../dns/name-records.js';
+import { decodeIpamState, encodeIpamState, MAX_RING_ENTRIES } from '../ipam/peers/codec.js';
 import { makeCard } from '../mesh/members/card.js';
 import { encodeMessage, MAX_HOSTS } from '../mesh/members/messages.js';
+import * as pages from '../mesh/records/record.js';
 import { encodeChanges } from '../mesh/topology/changes-codec.js';
 import { encodeTopology } from '../mesh/topology/topology-codec.js';
 import { type FullHost, makeFullHost } from '../test/sim/world/machines.js';
+import { fixedGossipData } from '../test/sim/world/malicious-member.js';
 import { SeededRandom } from '../test/sim/world/seeded-random.js';
 import { SimNetwork } from '../test/sim/world/sim-network.js';
-import { dataOf } from '../test/sim/world/thief.js';
 import { hostKeyOf } from '../test/support/members.js';
 import { entry, link, linkMap } from '../test/support/topology.js';
 import { alignColumns } from './report/table.js';
@@ -51,17 +51,23 @@ const entries = (count: number, links: number) =>
 const changes = (count: number, links: number): Uint8Array =>
   encodeChanges(entries(count, links).map((one) => ({ kind: 'complete', entry: one })));
 
-function pagesOf(subject: number, content: (number: number) => Uint8Array): Uint8Array {
-  const signed = times(pages.MAX_PAGES_IN_MESSAGE, (number) => {
-    const page = { author: SENDER, subject, number, version: 2 ** 47, content: content(number) };
-    return { ...page, signature: pages.signPage(hostKeyOf(SENDER), page) };
+function recordsFrom(subject: number, content: (number: number) => Uint8Array): Uint8Array {
+  const signed = times(pages.MAX_RECORDS_PER_MESSAGE, (number) => {
+    const page = {
+      origin: SENDER,
+      recordType: subject,
+      number,
+      version: 2 ** 47,
+      content: content(number),
+    };
+    return { ...page, signature: pages.signRecord(hostKeyOf(SENDER), page) };
   });
-  return pages.encodePages(signed).next().value;
+  return pages.encodeSignedRecords(signed).next().value;
 }
 
 function ring(host: FullHost, count: number): Uint8Array {
   const [payload] = host.allocator.machine.completeState()?.encode() ?? [];
-  const state = decodeState(payload as Uint8Array);
+  const state = decodeIpamState(payload as Uint8Array);
   const { entries: known, ...rest } = state.ring as NonNullable<typeof state.ring>;
   const last = known.at(-1) as (typeof known)[number];
   const more = times(count - known.length, (index) => ({
@@ -69,7 +75,7 @@ function ring(host: FullHost, count: number): Uint8Array {
     free: 0,
     token: (last.token + 1 + index) as Ipv4,
   }));
-  return encodeState({ ...state, ring: { ...rest, entries: [...known, ...more] } });
+  return encodeIpamState({ ...state, ring: { ...rest, entries: [...known, ...more] } });
 }
 
 type Kind = readonly [what: string, channel: string, payload: (sender: FullHost) => Uint8Array];
@@ -82,17 +88,19 @@ const KINDS: readonly Kind[] = [
   [
     'full DNS name records',
     'book',
-    () => pagesOf(pages.SUBJECT.names, (number) => encodeNames(names(16, 16 * number))),
+    () =>
+      recordsFrom(pages.HOST_RECORD_TYPE.names, (number) => encodeNames(names(16, 16 * number))),
   ],
   [
     'oversized DNS name records',
     'book',
-    () => pagesOf(pages.SUBJECT.names, (number) => encodeNames(names(700, 700 * number))),
+    () =>
+      recordsFrom(pages.HOST_RECORD_TYPE.names, (number) => encodeNames(names(700, 700 * number))),
   ],
   [
     'maximum-size records',
     'book',
-    () => pagesOf(99, () => new Uint8Array(pages.MAX_CONTENT_BYTES)),
+    () => recordsFrom(99, () => new Uint8Array(pages.MAX_RECORD_CONTENT_BYTES)),
   ],
   [
     'member identities',
@@ -109,7 +117,7 @@ const KINDS: readonly Kind[] = [
   [
     '10,000 DNS names from Weave Net 2',
     'nameserver',
-    () => addressCodec.encode({ timestamp: 1_700_000_000, entries: names(10_000) }),
+    () => nameserverGossipCodec.encode({ timestamp: 1_700_000_000, entries: names(10_000) }),
   ],
   [
     'digests',
@@ -164,7 +172,7 @@ function measure([, name, make]: Kind): { bytes: number; ms: number } {
   const payload = make(sender);
   const channel = sender.node.mesh.registerChannel({ name, onGossip: () => null });
   const longestMs = watch(receiver);
-  sender.node.input(() => channel.neighbours(dataOf(payload)));
+  sender.node.input(() => channel.neighbours(fixedGossipData(payload)));
   network.run(2_000);
   return { bytes: payload.length, ms: longestMs() };
 }

@@ -22,7 +22,7 @@ export interface HandshakeCost {
   /** The part of `handshakeMs` that is spent in ML-KEM. */
   readonly kemMs: number;
   /** The responder's cost of rejecting an initiator that doesn't know the password. */
-  readonly strangerMs: number;
+  readonly wrongPasswordMs: number;
 }
 
 export interface MicroReport {

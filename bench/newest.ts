@@ -7,8 +7,8 @@ import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import type { Release } from './sample.js';
-import type { Source, System } from './system.js';
+import type { CompetitorRelease } from './sample.js';
+import type { BenchmarkedSystem, BuildSource } from './system.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /** The directory of built programs. It is kept between runs, so only new releases are built. */
@@ -45,7 +45,7 @@ function goModuleVersion(path: string, run: RunTool): string | null {
  * Installs the newest release of a Go module as `path`, falling back to the newest one that builds.
  * Returns null if `path` is now the newest release, or the reason for the fallback.
  */
-function buildWithGo(source: Source, path: string, run: RunTool): string | null {
+function buildWithGo(source: BuildSource, path: string, run: RunTool): string | null {
   const { module, programs = [], rename } = source;
   const bin = dirname(path);
   const install = (version: string): string | null => {
@@ -80,7 +80,7 @@ function buildWithGo(source: Source, path: string, run: RunTool): string | null 
  * Builds a competitor from source. Returns null if `path` is now the newest release, or the reason
  * why not.
  */
-function build(source: Source, path: string, cache: string, run: RunTool): string | null {
+function build(source: BuildSource, path: string, cache: string, run: RunTool): string | null {
   if (run([source.tool, 'version']).error !== null) {
     return `building the newest release needs ${source.tool}, which is not installed`;
   }
@@ -91,10 +91,10 @@ function build(source: Source, path: string, cache: string, run: RunTool): strin
 
 /** Builds a competitor if it is missing or out of date, and returns the release that will run. */
 export function prepareRelease(
-  { needs, source }: Pick<System, 'needs' | 'source'>,
+  { needs, source }: Pick<BenchmarkedSystem, 'needs' | 'source'>,
   cache = CACHE,
   run = runTool,
-): Release {
+): CompetitorRelease {
   const [[program, debianPackage] = ['', '']] = Object.entries(needs);
   const path = join(cache, 'bin', program);
   mkdirSync(dirname(path), { recursive: true });

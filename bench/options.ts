@@ -24,7 +24,7 @@ export interface BenchOptions {
 }
 
 /** The durations and packet counts of the individual tests. */
-export interface Effort {
+export interface TestDurations {
   /**
    * The delay between starting a system and the warm-up. V8 frees startup memory up to 12 seconds
    * after launch, which uses as much CPU time as several hundred megabytes of traffic. This delay
@@ -38,7 +38,7 @@ export interface Effort {
   readonly pings: number;
 }
 
-const FULL: Effort = {
+const FULL: TestDurations = {
   settleMs: 9_000,
   tcpSeconds: 5,
   manyStreamsSeconds: 4,
@@ -46,7 +46,7 @@ const FULL: Effort = {
   pacedSeconds: 2,
   pings: 3000,
 };
-const QUICK: Effort = {
+const QUICK: TestDurations = {
   settleMs: 1_500,
   tcpSeconds: 3,
   manyStreamsSeconds: 2,
@@ -77,7 +77,7 @@ export type BenchRequest =
   | { readonly kind: 'list' }
   | { readonly kind: 'usage'; readonly error: string | null };
 
-export function effortOf(options: BenchOptions): Effort {
+export function selectTestDurations(options: BenchOptions): TestDurations {
   return options.quick ? QUICK : FULL;
 }
 

@@ -8,8 +8,8 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
-import { describeMachine, machineLine } from './machine.js';
-import { QUIET_SHARE } from './measure/quiet.js';
+import { describeMachine, formatMachineSummary } from './machine.js';
+import { MAX_IDLE_CPU_UTILISATION } from './measure/quiet.js';
 import { measureSystem } from './measure.js';
 import { type MicroReport, runMicro } from './micro.js';
 import { preferBuiltPrograms, prepareRelease } from './newest.js';
@@ -22,9 +22,14 @@ import {
   formatValue,
   labelWithRelease,
 } from './report/table.js';
-import { type Target, targetsOf } from './report/targets.js';
-import { mediansOf, type Release, type Sample, type Skipped } from './sample.js';
-import type { System } from './system.js';
+import { evaluatePerformanceTargets, type PerformanceTarget } from './report/targets.js';
+import {
+  type BenchSample,
+  type CompetitorRelease,
+  computeMedians,
+  type SkippedSystem,
+} from './sample.js';
+import type { BenchmarkedSystem } from './system.js';
 import { chosenSystems, missingPrograms, SYSTEMS } from './systems.js';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
@@ -50,12 +55,12 @@ function say(text: string): void {
 }
 
 async function usable(
-  systems: readonly System[],
+  systems: readonly BenchmarkedSystem[],
   options: BenchOptions,
-  releases: ReadonlyMap<string, Release>,
-  skipped: Skipped[],
-): Promise<System[]> {
-  const result: System[] = [];
+  releases: ReadonlyMap<string, CompetitorRelease>,
+  skipped: SkippedSystem[],
+): Promise<BenchmarkedSystem[]> {
+  const result: BenchmarkedSystem[] = [];
   for (const system of systems) {
     const obstacle = missingPrograms(system) ?? (await system.refusal?.(options)) ?? null;
     if (obstacle === null) {
@@ -70,10 +75,12 @@ async function usable(
   return result;
 }
 
-function summary({ values, notes, otherShare }: Sample): string {
+function summary({ values, notes, otherShare }: BenchSample): string {
   const other = Math.round(otherShare * 100);
   const disturbed =
-    otherShare > QUIET_SHARE ? ` (UNRELIABLE: background load used ${other}% of the CPU)` : '';
+    otherShare > MAX_IDLE_CPU_UTILISATION
+      ? ` (UNRELIABLE: background load used ${other}% of the CPU)`
+      : '';
   const failed = notes.filter((note) => note.includes(' failed: '));
   return (
     `${formatValue(values.tcp1Mbps, 0)} / ${formatValue(values.tcp4Mbps, 0)} Mbit/s, ` +
@@ -83,11 +90,11 @@ function summary({ values, notes, otherShare }: Sample): string {
 }
 
 async function runRounds(
-  systems: readonly System[],
+  systems: readonly BenchmarkedSystem[],
   options: BenchOptions,
-  skipped: Skipped[],
-): Promise<Sample[]> {
-  const samples: Sample[] = [];
+  skipped: SkippedSystem[],
+): Promise<BenchSample[]> {
+  const samples: BenchSample[] = [];
   const keepFolder = mkdtempSync(join(tmpdir(), 'weave-bench-'));
   process.on('exit', () => rmSync(keepFolder, { recursive: true, force: true }));
   const budgetMs = options.maxMinutes * 60_000 - (options.micro ? MICRO_MS : 0);
@@ -118,12 +125,12 @@ async function runRounds(
 
 interface Outcome {
   readonly date: string;
-  readonly samples: readonly Sample[];
-  readonly systems: readonly System[];
+  readonly samples: readonly BenchSample[];
+  readonly systems: readonly BenchmarkedSystem[];
   /** The measured version of each competitor, by system ID. */
-  readonly releases: Readonly<Record<string, Release>>;
-  readonly skipped: readonly Skipped[];
-  readonly targets: readonly Target[];
+  readonly releases: Readonly<Record<string, CompetitorRelease>>;
+  readonly skipped: readonly SkippedSystem[];
+  readonly targets: readonly PerformanceTarget[];
   readonly micro: MicroReport | null;
   /** The formatted result tables. */
   readonly text: string;
@@ -134,11 +141,11 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
   const name = options.jumbo ? 'latest-jumbo' : 'latest';
   mkdirSync(folder, { recursive: true });
   const { date, samples, systems, releases, skipped, targets, micro } = all;
-  const medians = Object.fromEntries(systems.map(({ id }) => [id, mediansOf(samples, id)]));
+  const medians = Object.fromEntries(systems.map(({ id }) => [id, computeMedians(samples, id)]));
   const content = { date, machine, options, releases, targets, medians, skipped, micro, samples };
   writeFileSync(join(folder, `${name}.json`), `${JSON.stringify(content, null, 1)}\n`);
   const stages = micro === null ? '' : `\nmicrobenchmarks\n${micro.text}\n`;
-  const busy = samples.filter(({ otherShare }) => otherShare > QUIET_SHARE).length;
+  const busy = samples.filter(({ otherShare }) => otherShare > MAX_IDLE_CPU_UTILISATION).length;
   const quiet = `${samples.length} measurements, ${busy} of them affected by background load`;
   writeFileSync(join(folder, `${name}.txt`), `${caption}\n${quiet}\n\n${all.text}${stages}`);
   if (samples.length > 0) {
@@ -150,13 +157,13 @@ function writeResults(options: BenchOptions, machine: object, caption: string, a
 async function main(options: BenchOptions): Promise<void> {
   const machine = describeMachine();
   const date = new Date().toISOString().slice(0, 10);
-  console.log(machineLine(machine, date));
+  console.log(formatMachineSummary(machine, date));
   if (machine.loadBefore > BUSY_LOAD) {
     say(
       `the load average is already ${machine.loadBefore.toFixed(1)}, so the results may be unreliable`,
     );
   }
-  const skipped: Skipped[] = [];
+  const skipped: SkippedSystem[] = [];
   const chosen = chosenSystems(options);
   if (chosen.length === 0 && !options.microOnly) {
     console.error(
@@ -166,12 +173,12 @@ async function main(options: BenchOptions): Promise<void> {
     return;
   }
   preferBuiltPrograms();
-  const prepared = new Map<string, Release>();
+  const prepared = new Map<string, CompetitorRelease>();
   for (const system of chosen.filter(({ group }) => group === 'field')) {
     showStep(`building ${system.id} …`);
     prepared.set(system.id, prepareRelease(system));
   }
-  const releases: Record<string, Release> = {};
+  const releases: Record<string, CompetitorRelease> = {};
   const systems = (await usable(chosen, options, prepared, skipped)).map((system) => {
     const release = prepared.get(system.id);
     if (release === undefined) return system;
@@ -181,11 +188,13 @@ async function main(options: BenchOptions): Promise<void> {
   });
   const samples = await runRounds(systems, options, skipped);
   const micro = options.micro ? await runMicro(showStep) : null;
-  const disturbed = samples.filter(({ otherShare }) => otherShare > QUIET_SHARE).length;
+  const disturbed = samples.filter(
+    ({ otherShare }) => otherShare > MAX_IDLE_CPU_UTILISATION,
+  ).length;
   if (disturbed > 0) {
     say(`${disturbed} of ${samples.length} measurements were affected by background load`);
   }
-  const targets = targetsOf(samples, {
+  const targets = evaluatePerformanceTargets(samples, {
     heapMbPerMillionFrames: micro?.heapMbPerMillionFrames ?? null,
     residentMbHundredPeers: micro?.residentMbHundredPeers ?? null,
   });
@@ -196,7 +205,7 @@ async function main(options: BenchOptions): Promise<void> {
   const text = `${lines.join('\n')}\n`;
   console.log(`\n${text}`);
   const all: Outcome = { date, samples, systems, releases, skipped, targets, micro, text };
-  writeResults(options, machine, machineLine(machine, date), all);
+  writeResults(options, machine, formatMachineSummary(machine, date), all);
   const missed = targets.filter(({ reached }) => reached === false);
   process.exitCode = options.check && missed.length > 0 ? 1 : 0;
 }

@@ -1,7 +1,7 @@
 /** Defines the metrics collected for each system and the result types stored in latest.json. */
-import { median, present } from './report/statistics.js';
+import { finiteValues, median } from './report/statistics.js';
 
-export const MEASURES = {
+export const BENCH_METRICS = {
   tcp1Mbps: { label: 'TCP 1 stream', unit: 'Mbit/s', digits: 0, better: 'more' },
   tcp4Mbps: { label: 'TCP 4 streams', unit: 'Mbit/s', digits: 0, better: 'more' },
   smallFps: { label: 'UDP 64 B', unit: 'frames/s', digits: 0, better: 'more' },
@@ -23,24 +23,24 @@ export const MEASURES = {
   { label: string; unit: string; digits: number; better: 'more' | 'less' }
 >;
 
-export type MeasureKey = keyof typeof MEASURES;
-export const MEASURE_KEYS = Object.keys(MEASURES) as MeasureKey[];
+export type BenchMetricKey = keyof typeof BENCH_METRICS;
+export const BENCH_METRIC_KEYS = Object.keys(BENCH_METRICS) as BenchMetricKey[];
 
 /**
  * The value of each metric, or null if it does not apply or failed. Failures are listed in
  * `Sample.notes`.
  */
-export type Values = Record<MeasureKey, number | null>;
+export type BenchMetricValues = Record<BenchMetricKey, number | null>;
 
-export function noValues(): Values {
-  return Object.fromEntries(MEASURE_KEYS.map((key) => [key, null])) as Values;
+export function emptyMetricValues(): BenchMetricValues {
+  return Object.fromEntries(BENCH_METRIC_KEYS.map((key) => [key, null])) as BenchMetricValues;
 }
 
-export interface Sample {
+export interface BenchSample {
   readonly system: string;
   /** The round number, starting at 1. */
   readonly round: number;
-  readonly values: Values;
+  readonly values: BenchMetricValues;
   /**
    * The background CPU load (0 to 1): the larger of utilisation before the test and steal time
    * during it.
@@ -50,7 +50,7 @@ export interface Sample {
   readonly notes: readonly string[];
 }
 
-export interface Machine {
+export interface MachineInfo {
   readonly cpu: string;
   readonly processors: number;
   readonly kernel: string;
@@ -61,7 +61,7 @@ export interface Machine {
 }
 
 /** The version of a competitor that a run measured. */
-export interface Release {
+export interface CompetitorRelease {
   /** A version number, the commit date for a project without releases, or null if unknown. */
   readonly version: string | null;
   readonly origin: 'source' | 'distribution';
@@ -69,17 +69,17 @@ export interface Release {
   readonly fallbackReason: string | null;
 }
 
-export interface Skipped {
+export interface SkippedSystem {
   readonly system: string;
   readonly reason: string;
 }
 
 /** Returns the median of each metric over all rounds for one system. */
-export function mediansOf(samples: readonly Sample[], system: string): Values {
+export function computeMedians(samples: readonly BenchSample[], system: string): BenchMetricValues {
   const own = samples.filter((sample) => sample.system === system);
-  const values = noValues();
-  for (const key of MEASURE_KEYS) {
-    values[key] = median(present(own.map((sample) => sample.values[key])));
+  const values = emptyMetricValues();
+  for (const key of BENCH_METRIC_KEYS) {
+    values[key] = median(finiteValues(own.map((sample) => sample.values[key])));
   }
   return values;
 }

@@ -11,10 +11,10 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseProgramOptions } from '../core/io/program-options.js';
 import { MAX_PEERS } from '../core/limits.js';
-import { describeMachine, machineLine } from './machine.js';
-import { drawGrowth } from './scale/chart.js';
-import { formatGrowth } from './scale/figures.js';
-import { type Growth, grow } from './scale/grow.js';
+import { describeMachine, formatMachineSummary } from './machine.js';
+import { drawScaleChart } from './scale/chart.js';
+import { formatScaleTable } from './scale/figures.js';
+import { runScaleSimulation, type ScaleResult } from './scale/grow.js';
 import { measureRouteChange } from './scale/routes.js';
 
 const { values: options } = parseProgramOptions({
@@ -55,7 +55,7 @@ if (globalThis.gc === undefined) {
   process.exit(spawnSync(process.execPath, argv, { stdio: 'inherit' }).status ?? 1);
 }
 const collectGarbage = globalThis.gc;
-const modules = {
+const deps = {
   heapUsed: () => {
     collectGarbage();
     return process.memoryUsage().heapUsed;
@@ -65,22 +65,22 @@ const modules = {
     return (user + system) / 1000;
   },
   onProgress: (done: string) => {
-    console.error(`  ${done} (${(modules.cpuMs() / 1000).toFixed(0)} s of CPU time so far)`);
+    console.error(`  ${done} (${(deps.cpuMs() / 1000).toFixed(0)} s of CPU time so far)`);
   },
 };
 
-const caption = machineLine(describeMachine(), new Date().toISOString().slice(0, 10));
+const caption = formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10));
 console.log(caption);
-const rows: Growth[] = [];
+const rows: ScaleResult[] = [];
 for (const size of sizes) {
   console.error(`${size} hosts …`);
   const seed = Number(options.seed);
-  rows.push(grow({ hosts: size, seed, allocates: options.addresses }, modules));
+  rows.push(runScaleSimulation({ hosts: size, seed, allocates: options.addresses }, deps));
 }
-const table = formatGrowth(rows);
+const table = formatScaleTable(rows);
 console.log(`\n${table}`);
 if (options.out !== '') {
   mkdirSync(options.out, { recursive: true });
   writeFileSync(join(options.out, 'scale.txt'), `${caption}\n\n${table}\n`);
-  writeFileSync(join(options.out, 'scale.svg'), drawGrowth(rows, caption));
+  writeFileSync(join(options.out, 'scale.svg'), drawScaleChart(rows, caption));
 }

@@ -21,7 +21,7 @@ const BRIDGE = 'weave';
 const TUNNEL_DEADLINE_MS = 15_000;
 const LOG_TAIL_CHARACTERS = 400;
 
-export interface HostSide {
+export interface BenchHost {
   /** The host number, 1 or 2. */
   readonly index: number;
   readonly netns: string;
@@ -30,9 +30,9 @@ export interface HostSide {
   readonly ipv6: string;
 }
 
-export class Setting {
+export class BenchNetwork {
   readonly lab = new Lab();
-  readonly hosts: readonly [HostSide, HostSide];
+  readonly hosts: readonly [BenchHost, BenchHost];
   readonly workloadMtu: number;
   readonly underlayMtu: number;
   /**
@@ -46,12 +46,12 @@ export class Setting {
     this.workloadMtu = options.jumbo ? JUMBO_WORKLOAD_MTU : WORKLOAD_MTU;
     this.underlayMtu = options.jumbo ? 9000 : 1500;
     const [left, right] = [this.lab.addNetns('h1'), this.lab.addNetns('h2')];
-    this.lab.cable(
+    this.lab.addVethPair(
       { netns: left, device: 'eth0' },
       { netns: right, device: 'eth0' },
       this.underlayMtu,
     );
-    const sideOf = (index: number, netns: string): HostSide => {
+    const sideOf = (index: number, netns: string): BenchHost => {
       const [ipv6, address = ''] = underlayAddresses(index, 'both');
       this.lab.ip(netns, addAddresses([address, ipv6], 'eth0'));
       return { index, netns, address, ipv6 };
@@ -62,7 +62,7 @@ export class Setting {
   /**
    * Creates a workload for an L2 overlay, and attaches both it and the tunnel device to the bridge.
    */
-  bridged(host: HostSide, tunnelDevice: string): Endpoint {
+  bridged(host: BenchHost, tunnelDevice: string): Endpoint {
     const address = `10.77.0.${host.index}`;
     const netns = this.#plug(host);
     this.lab.ip(netns, [`addr add ${address}/24 dev ethwe`]);
@@ -77,7 +77,7 @@ export class Setting {
   /**
    * Creates a workload in the host's subnet for an L3 overlay. The caller adds the tunnel routes.
    */
-  routed(host: HostSide): Endpoint {
+  routed(host: BenchHost): Endpoint {
     const address = `10.77.${host.index}.2`;
     const netns = this.#plug(host);
     const gateway = `10.77.${host.index}.1`;
@@ -88,21 +88,21 @@ export class Setting {
   }
 
   /** Returns the host's workload subnet, which L3 overlays use in their routes. */
-  networkBehind(host: HostSide): string {
+  networkBehind(host: BenchHost): string {
     return `10.77.${host.index}.0/24`;
   }
 
-  otherOf(host: HostSide): HostSide {
+  otherOf(host: BenchHost): BenchHost {
     return host.index === 1 ? this.hosts[1] : this.hosts[0];
   }
 
-  start(host: HostSide, argv: readonly string[], cwd?: string): BackgroundProcess {
+  start(host: BenchHost, argv: readonly string[], cwd?: string): BackgroundProcess {
     const label = `h${host.index}-${argv[0]}`.replaceAll('/', '_');
     return this.lab.start(host.netns, argv, { label, ...(cwd === undefined ? {} : { cwd }) });
   }
 
   /** Waits until `program` has created its network device. Throws if the program exits. */
-  async waitDevice(host: HostSide, device: string, program: BackgroundProcess): Promise<void> {
+  async waitDevice(host: BenchHost, device: string, program: BackgroundProcess): Promise<void> {
     const there = (): boolean => {
       if (!program.running()) return true;
       return runSync(['ip', '-n', host.netns, '-o', 'link']).includes(` ${device}: `);
@@ -127,11 +127,11 @@ export class Setting {
     this.lab.close();
   }
 
-  #plug(host: HostSide): string {
+  #plug(host: BenchHost): string {
     const netns = this.lab.addNetns(`w${host.index}`);
     const mtu = this.workloadMtu;
     this.lab.ip(host.netns, [`link add ${BRIDGE} type bridge`, `link set ${BRIDGE} up`]);
-    this.lab.cable({ netns: host.netns, device: 'vethwl' }, { netns, device: 'ethwe' }, mtu);
+    this.lab.addVethPair({ netns: host.netns, device: 'vethwl' }, { netns, device: 'ethwe' }, mtu);
     this.lab.ip(host.netns, [`link set vethwl master ${BRIDGE}`]);
     return netns;
   }

@@ -13,15 +13,15 @@
 import { readdirSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseProgramOptions } from '../core/io/program-options.js';
-import { attachOneEach, PASSWORD, startMesh } from '../test/support/e2e.js';
+import { attachWorkloadPerHost, PASSWORD, startMesh } from '../test/support/e2e.js';
 import { type Host, ownRouter } from '../test/support/lab/host.js';
 import { Lab } from '../test/support/lab/lab.js';
-import { realRouter } from '../test/support/lab/real-router.js';
+import { legacyRouter } from '../test/support/lab/real-router.js';
 import { switchedHosts } from '../test/support/lab/topologies.js';
 import { Workload } from '../test/support/lab/workload.js';
 import { waitFor } from '../test/support/wait.js';
 import { MixedLoad } from './soak/load.js';
-import { judge, type SoakSample } from './soak/verdict.js';
+import { evaluateSoakSamples, type SoakSample } from './soak/verdict.js';
 
 /** The default MTU of Weave Net 2. */
 const WORKLOAD_MTU = 1376;
@@ -110,9 +110,9 @@ async function setUp(lab: Lab): Promise<{ hosts: Host[]; workloads: [Workload, W
   if (values.real === '') {
     const { hosts } = switchedHosts(lab, 2);
     await startMesh(hosts, { ...password, args: positionals });
-    return { hosts, workloads: (await attachOneEach(hosts)) as [Workload, Workload] };
+    return { hosts, workloads: (await attachWorkloadPerHost(hosts)) as [Workload, Workload] };
   }
-  const { hosts } = switchedHosts(lab, 2, { kinds: [ownRouter, realRouter(values.real)] });
+  const { hosts } = switchedHosts(lab, 2, { kinds: [ownRouter, legacyRouter(values.real)] });
   const [h1, h2] = hosts as [Host, Host];
   await h1.startRouter({ ...password, args: positionals });
   await h2.startRouter({ ...password, peers: [h1.address] });
@@ -151,7 +151,7 @@ async function soak(lab: Lab): Promise<boolean> {
   for (const fault of load.faults) console.log(`FAILED  load: ${fault}`);
   for (const [host, list] of samples) {
     console.log(`${host.label}:`);
-    for (const finding of judge(list)) {
+    for (const finding of evaluateSoakSamples(list)) {
       ok &&= finding.ok;
       console.log(`${finding.ok ? 'ok    ' : 'FAILED'}  ${finding.what}: ${finding.detail}`);
     }

@@ -1,7 +1,7 @@
 /** Defines the interface that each benchmarked overlay or baseline implements. */
 import type { Endpoint } from './endpoint.js';
 import type { BenchOptions } from './options.js';
-import type { Setting } from './setting.js';
+import type { BenchNetwork } from './setting.js';
 
 export interface RunningSystem {
   readonly from: Endpoint;
@@ -20,7 +20,7 @@ export interface RunningSystem {
 export type SystemGroup = 'baseline' | 'field' | 'ours';
 
 /** Describes how to build a system's binaries from source. */
-export interface Source {
+export interface BuildSource {
   readonly tool: 'go' | 'cargo';
   /** The Go module path or Rust crate name. */
   readonly module: string;
@@ -30,7 +30,7 @@ export interface Source {
   readonly rename?: readonly [string, string];
 }
 
-export interface System {
+export interface BenchmarkedSystem {
   /** The short name used with `--only`. */
   readonly id: string;
   readonly label: string;
@@ -40,7 +40,7 @@ export interface System {
   /** Maps each required binary to the Debian package that provides it. */
   readonly needs: Readonly<Record<string, string>>;
   /** How to build the newest release. If unset, the distribution's package is used. */
-  readonly source?: Source;
+  readonly source?: BuildSource;
   /**
    * Returns the reason why the system cannot run on this machine, or null. Called before the first
    * round.
@@ -50,5 +50,5 @@ export interface System {
    * Starts the system on both hosts, or throws on failure. Closing the test network stops the
    * system.
    */
-  readonly start: (setting: Setting) => Promise<RunningSystem>;
+  readonly start: (setting: BenchNetwork) => Promise<RunningSystem>;
 }

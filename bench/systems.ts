@@ -2,27 +2,27 @@
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { BenchOptions } from './options.js';
-import type { System } from './system.js';
-import { bare } from './systems/bare.js';
+import type { BenchmarkedSystem } from './system.js';
+import { bareVeth } from './systems/bare.js';
 import { nebula } from './systems/nebula.js';
 import { openvpn } from './systems/openvpn.js';
-import { ours } from './systems/ours.js';
+import { weaveSystems } from './systems/ours.js';
 import { tinc } from './systems/tinc.js';
 import { vpncloud } from './systems/vpncloud.js';
 import { vxlan } from './systems/vxlan.js';
 import { wireguardGo } from './systems/wireguard-go.js';
 
-export const SYSTEMS: readonly System[] = [
-  ...[bare, vxlan],
+export const SYSTEMS: readonly BenchmarkedSystem[] = [
+  ...[bareVeth, vxlan],
   ...[tinc, openvpn, vpncloud, nebula, wireguardGo],
-  ...ours,
+  ...weaveSystems,
 ];
 
 /**
  * Returns the systems that the options select. The list is empty for `--micro` or if `--only`
  * matches nothing.
  */
-export function chosenSystems(options: BenchOptions): System[] {
+export function chosenSystems(options: BenchOptions): BenchmarkedSystem[] {
   const { only, engines, microOnly } = options;
   if (microOnly) return [];
   return SYSTEMS.filter((system) => {
@@ -33,7 +33,7 @@ export function chosenSystems(options: BenchOptions): System[] {
 }
 
 /** Returns a message that lists the system's missing binaries, or null if all are installed. */
-export function missingPrograms(system: System): string | null {
+export function missingPrograms(system: BenchmarkedSystem): string | null {
   const folders = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin`.split(':');
   const isInstalled = (program: string): boolean =>
     folders.some((folder) => folder !== '' && existsSync(join(folder, program)));

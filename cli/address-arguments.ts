@@ -4,7 +4,7 @@
  * Source: docs/reference/cli.md 3.
  */
 import { isIP } from 'node:net';
-import { ADDRESS_FORM, type AddressText } from '../api/workloads.js';
+import { ADDRESS_SPEC_PATTERN, type AddressSpec } from '../api/workloads.js';
 import { UsageFailure } from './exit.js';
 
 /** Help text for commands that add addresses. */
@@ -14,13 +14,13 @@ export const ADDRESS_HELP = [
 ] as const;
 
 /** Help text for commands that remove addresses. */
-export const REMOVAL_HELP = [
+export const REMOVE_ADDRESS_HELP = [
   'ADDRESS',
   '10.2.1.5/24, or net:10.2.1.0/24 for all addresses in that subnet (default: the default subnet)',
 ] as const;
 
 export interface AddressArguments {
-  readonly addresses: readonly AddressText[];
+  readonly addresses: readonly AddressSpec[];
   readonly rest: readonly string[];
 }
 
@@ -28,12 +28,12 @@ export interface AddressArguments {
  * Splits the leading addresses from the remaining arguments.
  * @throws {UsageFailure} If an address follows another argument or has no prefix length.
  */
-export function takeAddresses(args: readonly string[]): AddressArguments {
-  const end = args.findIndex((arg) => !ADDRESS_FORM.test(arg));
+export function splitAddressArguments(args: readonly string[]): AddressArguments {
+  const end = args.findIndex((arg) => !ADDRESS_SPEC_PATTERN.test(arg));
   const addresses = end < 0 ? args : args.slice(0, end);
   const rest = end < 0 ? [] : args.slice(end);
   for (const arg of rest) {
-    if (ADDRESS_FORM.test(arg))
+    if (ADDRESS_SPEC_PATTERN.test(arg))
       throw new UsageFailure(`${arg}: addresses must come before other arguments`);
     const [, , address = ''] = /^(ip:|net:)?(.*)$/.exec(arg) ?? [];
     if (isIP(address) !== 0) {
@@ -47,8 +47,8 @@ export function takeAddresses(args: readonly string[]): AddressArguments {
 }
 
 /** Strips the prefix length from a CIDR such as 10.2.1.5/24. */
-export const withoutPrefix = (cidr: string): string => cidr.split('/')[0] as string;
+export const addressFromCidr = (cidr: string): string => cidr.split('/')[0] as string;
 
 /** Formats addresses as Weave Net 2 prints them: space-separated, without prefix lengths. */
-export const withoutPrefixes = (cidrs: readonly string[]): string =>
-  cidrs.map(withoutPrefix).join(' ');
+export const formatAddressList = (cidrs: readonly string[]): string =>
+  cidrs.map(addressFromCidr).join(' ');

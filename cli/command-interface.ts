@@ -2,7 +2,7 @@
 import type { RouterClient } from '../api/router-client.js';
 import type { HostActions } from './host-actions.js';
 
-export const linesOf = (lines: readonly string[]): string =>
+export const joinLines = (lines: readonly string[]): string =>
   lines.map((line) => `${line}\n`).join('');
 
 export interface CommandContext {

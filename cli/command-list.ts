@@ -53,13 +53,13 @@ export const EVERYDAY_COMMANDS: readonly Command[] = [
 ];
 
 /** Alternative command names that existing scripts use. */
-export const ALIASES: ReadonlyMap<string, string> = new Map([
+export const COMMAND_ALIASES: ReadonlyMap<string, string> = new Map([
   ['setup-cni', 'setup'],
   ['--version', 'version'],
 ]);
 
 /** Commands that were removed in Weave Net 2.0. They still print an explanation. */
-export const REMOVED: ReadonlySet<string> = new Set([
+export const REMOVED_COMMANDS: ReadonlySet<string> = new Set([
   'run',
   'start',
   'restart',
@@ -78,4 +78,6 @@ const OWN_BRIDGE =
   ip link set to-weave master BRIDGE up; ip link set from-weave master weave up`;
 
 /** Weave Net 2 commands that are no longer supported, with the message to print for each. */
-export const UNSUPPORTED: ReadonlyMap<string, string> = new Map([['attach-bridge', OWN_BRIDGE]]);
+export const UNSUPPORTED_COMMANDS: ReadonlyMap<string, string> = new Map([
+  ['attach-bridge', OWN_BRIDGE],
+]);

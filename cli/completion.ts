@@ -16,7 +16,7 @@ function wordsOf({
   });
 }
 
-export function completion(shell: Shell, groups: readonly CommandGroup[]): string {
+export function generateCompletionScript(shell: Shell, groups: readonly CommandGroup[]): string {
   const commands = [...groups.flatMap(([, group]) => group), HELP_COMMAND];
   if (shell === 'bash') return bash(commands);
   return shell === 'zsh' ? zsh(commands) : fish(commands);

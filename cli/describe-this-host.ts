@@ -19,8 +19,8 @@ export async function describeThisHost({
   const startedMs = host.nowMs();
   for (;;) {
     const { Router: mesh, WeaveNet: extras, DNS: dns } = await router.report();
-    const { Address: address = null, IsComing: isComing = false } = extras?.OwnAddress ?? {};
-    if (address === null && !isComing) {
+    const { Address: address = null, IsPending: isPending = false } = extras?.OwnAddress ?? {};
+    if (address === null && !isPending) {
       return extras?.OwnAddress?.Fault?.replace(/^this/, 'This') ?? null;
     }
     const hosts = extras?.Hosts ?? [];

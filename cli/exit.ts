@@ -1,5 +1,5 @@
 /** Exit codes, and the exceptions that carry them. Source: docs/reference/cli.md 2. */
-import { Refusal, RequestRefused, Unreachable } from '../api/transport.js';
+import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../api/transport.js';
 import { DecodeError, RequestError } from '../core/errors.js';
 import { HostsFileError } from '../core/etc-hosts-of-container.js';
 
@@ -42,25 +42,25 @@ const UNREACHABLE_EXIT = {
   denied: EXIT.failed,
 };
 const REFUSED_EXIT: ReadonlyMap<number, number> = new Map([
-  [Refusal.badInput, EXIT.badInput],
-  [Refusal.absent, EXIT.absent],
+  [ApiErrorStatus.badInput, EXIT.badInput],
+  [ApiErrorStatus.absent, EXIT.absent],
 ]);
 
 /**
  * Converts an expected error to a `CommandFailure`. Returns null for unexpected errors, which are
  * bugs.
  */
-export function commandFailure(error: unknown): CommandFailure | null {
+export function toCommandFailure(error: unknown): CommandFailure | null {
   if (error instanceof CommandFailure) return error;
   // These errors come from the parsers that the CLI shares with the router.
   if (error instanceof RequestError || error instanceof DecodeError) {
     return new CommandFailure(EXIT.badInput, error.message);
   }
   if (error instanceof HostsFileError) return new CommandFailure(EXIT.failed, error.message);
-  if (error instanceof Unreachable) {
+  if (error instanceof RouterUnreachableError) {
     return new CommandFailure(UNREACHABLE_EXIT[error.reason], error.message);
   }
-  if (error instanceof RequestRefused) {
+  if (error instanceof ApiResponseError) {
     return new CommandFailure(REFUSED_EXIT.get(error.status) ?? EXIT.failed, error.message);
   }
   // For system errors such as a full disk, the Node.js message already includes the path and cause.
@@ -71,11 +71,12 @@ export function commandFailure(error: unknown): CommandFailure | null {
 }
 
 /** Maps an unreachable router to exit code 1, as Weave Net 2 does for `status` and `rmpeer`. */
-export async function failUnreachable<T>(work: Promise<T>): Promise<T> {
+export async function failIfRouterUnreachable<T>(work: Promise<T>): Promise<T> {
   try {
     return await work;
   } catch (error) {
-    if (error instanceof Unreachable) throw new CommandFailure(EXIT.failed, error.message);
+    if (error instanceof RouterUnreachableError)
+      throw new CommandFailure(EXIT.failed, error.message);
     throw error;
   }
 }

@@ -1,8 +1,8 @@
 /** Waits for the router's first connection after `weave launch` or `weave join`. */
 
-import { aboutConnections } from '../api/findings.js';
-import { isPlain } from '../api/host-health.js';
-import { Unreachable } from '../api/transport.js';
+import { connectionFindings } from '../api/findings.js';
+import { isUnencryptedConnection } from '../api/host-health.js';
+import { RouterUnreachableError } from '../api/transport.js';
 import type { CommandContext } from './command-interface.js';
 
 const POLL_MS = 200;
@@ -20,13 +20,13 @@ export async function awaitConnection(
     const isLate = host.nowMs() > deadlineMs;
     const report = await router.report().catch((error: unknown) => {
       // On a cloned host, the router restarts with a new peer name and is briefly unreachable.
-      if (error instanceof Unreachable && !isLate) return null;
+      if (error instanceof RouterUnreachableError && !isLate) return null;
       throw error;
     });
     const established = report?.Router.Connections?.find(({ State }) => State === 'established');
     if (report !== null && established !== undefined) {
       const name = /\((.*)\)/.exec(established.Info)?.[1] ?? established.Address;
-      const plain = isPlain(established.Attrs, report.Router.Encryption);
+      const plain = isUnencryptedConnection(established.Attrs, report.Router.Encryption);
       note(`Connected to ${name}, ${plain ? 'NOT encrypted' : 'encrypted'}.`);
       const renumbered = report.WeaveNet?.Ipam?.Renumbered ?? [];
       if (renumbered.length > 0) {
@@ -36,7 +36,7 @@ export async function awaitConnection(
       return null;
     }
     if (report !== null && isLate) {
-      return aboutConnections(report)
+      return connectionFindings(report)
         .map(({ about, text, fix }) => `${about}: ${text}${fix === null ? '' : `\n  -> ${fix}`}`)
         .join('\n');
     }

@@ -3,7 +3,7 @@ import { helpTable } from '../core/help-table.js';
 import type { Command, CommandDescription, CommandGroup } from './command-interface.js';
 
 /** Global options, which may appear before or after any command. */
-export const commandOptions = [
+export const GLOBAL_OPTIONS = [
   [
     '--socket PATH',
     "the router's control socket, or HOST:PORT (default: WEAVE_SOCKET, WEAVE_HTTP_ADDR, /run/weave/weave.sock, 127.0.0.1:6784, in that order)",
@@ -48,7 +48,7 @@ export function fullHelp(commandGroups: readonly CommandGroup[]): string {
   );
   return (
     `${USAGE}${groups.join('')}` +
-    `\nOptions:\n${helpTable(commandOptions)}` +
+    `\nOptions:\n${helpTable(GLOBAL_OPTIONS)}` +
     "\n'weave completion bash|zsh|fish' prints a script that completes commands in that shell.\n"
   );
 }

@@ -16,7 +16,7 @@ export interface LaunchRequest {
   readonly isPermanent: boolean;
 }
 
-export interface Launched {
+export interface LaunchedRouter {
   /** The router's PID, or null if systemd manages it. */
   readonly pid: number | null;
   /** Warnings and notices to show to the user. */
@@ -55,12 +55,12 @@ export interface HostActions {
    * Starts the router in the background.
    * @throws {CommandFailure} If it could not be started.
    */
-  launch(request: LaunchRequest): Launched;
+  launch(request: LaunchRequest): LaunchedRouter;
   /**
    * Removes the settings that `weave launch` saved. The password file is kept for the next launch.
    * Returns its path, or null if there is none.
    */
-  forgetLaunch(): string | null;
+  removeLaunchSettings(): string | null;
   isAlive(pid: number): boolean;
   /** Reports whether the process is a router that belongs to the current user. */
   isRouter(pid: number): boolean;
@@ -105,9 +105,9 @@ export interface HostActions {
   /** Asks a yes/no question. Returns null if stdin is not a terminal. */
   confirm(question: string): Promise<boolean | null>;
   /** Read-only access to the host's state, for `weave doctor`. */
-  readonly examine: HostSources;
+  readonly inspector: HostInspector;
   /** Connects to `HOST[:PORT]`. Returns null if a router responds, and a fault code otherwise. */
-  callPeer(peer: string): Promise<FaultCode | null>;
+  probePeer(peer: string): Promise<FaultCode | null>;
   /**
    * Finds a container's /etc/hosts. Returns null if no local engine has the container.
    * @param dockerHost The value of DOCKER_HOST.
@@ -129,7 +129,7 @@ export interface HostActions {
 }
 
 /** The host state that `weave doctor` inspects. Each method throws if the state cannot be read. */
-export interface HostSources {
+export interface HostInspector {
   /** Reports whether `/dev/net/tun` exists. */
   hasTun(): boolean;
   /** Returns why the last router exited, or null if it stopped cleanly or has never run. */
@@ -141,15 +141,15 @@ export interface HostSources {
   /**
    * Returns the sysctl that disables forwarding for workloads, or null if forwarding is enabled.
    */
-  forwardingSwitch(): string | null;
+  disabledForwardingSysctl(): string | null;
   hasDefaultRoute(): boolean;
   /**
    * Reports whether strict reverse-path filtering (`rp_filter`) applies to the bridge or the
    * uplink.
    */
-  hasStrictRoutes(): boolean;
+  hasStrictRpFilter(): boolean;
   /** Returns the TCP ports on which local services listen on all addresses. */
-  servedPorts(family: Family): readonly number[];
+  listeningPorts(family: Family): readonly number[];
   /** Reports whether ufw is enabled for this address family. */
   hasUfw(family: Family): boolean;
 }

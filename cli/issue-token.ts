@@ -25,5 +25,5 @@ export async function issueToken(
  * Formats the join command. The token is piped from `echo`, a shell builtin, so it never appears in
  * the process list. If this host runs from source, the new host is assumed to do so too.
  */
-export const joinLine = ({ peer, token }: IssuedToken, { host }: CommandContext): string =>
+export const formatJoinCommand = ({ peer, token }: IssuedToken, { host }: CommandContext): string =>
   `echo ${token} | ${host.isInstalled ? 'weave' : 'npm start --'} join ${peer}`;

@@ -11,7 +11,7 @@ const HIDDEN = /^(?:--?[\w-]+=)?(?:unix:\/\/)?\/(?:home|root|run\/user|tmp|var\/
 /**
  * Throws a `CommandFailure` if an option refers to a path that the systemd service cannot access.
  */
-export function expectVisible(options: readonly string[]): void {
+export function checkPathsAccessibleToService(options: readonly string[]): void {
   const hidden = options.find((option) => HIDDEN.test(option));
   if (hidden === undefined) return;
   throw new CommandFailure(
@@ -26,7 +26,7 @@ const MARK = /# set by weave launch$/;
 /**
  * Removes the lines that `weave launch` wrote to the config file. Returns null if nothing remains.
  */
-export function withoutLaunched(configText: string): string | null {
+export function stripLaunchSettings(configText: string): string | null {
   const left = configText.split('\n').filter((line) => !MARK.test(line));
   return left.every((line) => line.trim() === '') ? null : left.join('\n');
 }
@@ -34,7 +34,10 @@ export function withoutLaunched(configText: string): string | null {
 /**
  * Returns the settings in the config file that were not given on this command line, for display.
  */
-export function otherSettings(configText: string, options: readonly string[]): readonly string[] {
+export function listInheritedSettings(
+  configText: string,
+  options: readonly string[],
+): readonly string[] {
   const given = options.map((arg) => /^--?([\w-]+)/.exec(arg)?.[1]);
   const isGiven = (name: string): boolean =>
     given.includes(name) || (name === 'password-file' && given.includes('password'));

@@ -1,8 +1,8 @@
 /** Runs the CLI with the real process, host and HTTP transport. */
 import { httpTransport } from '../api/io/http-transport.js';
-import { endpointsToTry } from '../api/router-address.js';
+import { candidateApiAddresses } from '../api/router-address.js';
 import { createHostActions } from './io/host.js';
-import { run } from './run.js';
+import { runCli } from './run.js';
 
 // Make files world-readable regardless of root's umask. Files with secrets set their own mode.
 process.umask(0o022);
@@ -13,8 +13,8 @@ process.stdout.on('error', (error: NodeJS.ErrnoException) => {
   process.exit(1);
 });
 
-process.exitCode = await run(process.argv.slice(2), {
-  connect: (endpoint) => httpTransport(endpointsToTry(endpoint, process.env)),
+process.exitCode = await runCli(process.argv.slice(2), {
+  connect: (endpoint) => httpTransport(candidateApiAddresses(endpoint, process.env)),
   host: createHostActions(),
   env: process.env,
   stdout: (text) => process.stdout.write(text),

@@ -4,18 +4,18 @@
  * Source: docs/reference/wire-protocol.md 7.
  */
 import { hostLabel } from '../api/find-endpoint.js';
-import { isPlain } from '../api/host-health.js';
+import { isUnencryptedConnection } from '../api/host-health.js';
 import type { Report, ReportPeer } from '../api/report.js';
 
 /** One hop between two adjacent hosts. */
-export interface Leg {
+export interface PathHop {
   readonly from: string;
   readonly to: string;
   /** Link details, or null if the local router is not at either end. */
-  readonly details: LegDetails | null;
+  readonly details: LinkDetails | null;
 }
 
-export interface LegDetails {
+export interface LinkDetails {
   /** The overlay in use: `fastdp` or `sleeve`. */
   readonly overlay: string;
   readonly encrypted: boolean;
@@ -25,7 +25,7 @@ export interface LegDetails {
 }
 
 /** Details of a link established by NAT traversal. Such links are always encrypted. */
-const THROUGH_NAT: LegDetails = {
+const THROUGH_NAT: LinkDetails = {
   overlay: 'sleeve',
   encrypted: true,
   mtu: null,
@@ -34,7 +34,7 @@ const THROUGH_NAT: LegDetails = {
 };
 
 /** Returns the peer names along the path, including both ends, or null if there is no route. */
-export function routeBetween(
+export function findMeshRoute(
   from: string,
   to: string,
   { Router: router }: Report,
@@ -85,17 +85,20 @@ function nextHop(from: string, to: string, peers: ReadonlyMap<string, ReportPeer
   return null;
 }
 
-export function legsOf(hops: readonly string[], report: Report): Leg[] {
+export function buildPathHops(hops: readonly string[], report: Report): PathHop[] {
   const { Name: own } = report.Router;
   return hops.slice(1).map((to, index) => {
     const from = hops[index] as string;
     const other = from === own ? to : to === own ? from : null;
-    return { from, to, details: other === null ? null : detailsOf(other, report) };
+    return { from, to, details: other === null ? null : getLinkDetails(other, report) };
   });
 }
 
 /** Returns the details of the local link to a neighbour, or null if none is established. */
-export function detailsOf(neighbour: string, { Router, WeaveNet }: Report): LegDetails | null {
+export function getLinkDetails(
+  neighbour: string,
+  { Router, WeaveNet }: Report,
+): LinkDetails | null {
   const index = (WeaveNet?.Connections ?? []).findIndex(
     ({ Peer }, at) => Peer === neighbour && Router.Connections?.[at]?.State === 'established',
   );
@@ -107,7 +110,7 @@ export function detailsOf(neighbour: string, { Router, WeaveNet }: Report): LegD
   const measured = WeaveNet?.Connections[index]?.RoundTrip ?? null;
   return {
     overlay: String(name),
-    encrypted: !isPlain(attributes, Router.Encryption),
+    encrypted: !isUnencryptedConnection(attributes, Router.Encryption),
     mtu: typeof mtu === 'number' ? mtu : null,
     milliseconds: measured?.Milliseconds ?? null,
     lossPercent: measured?.LossPercent ?? null,
@@ -135,7 +138,7 @@ export function describeRelays(hops: readonly string[], report: Report): string 
 /**
  * Formats a hop, such as `encrypted, sleeve (forwarded by the router), MTU 1412, 0.3 ms, 0 % loss`.
  */
-export function describeLeg(details: LegDetails | null): string {
+export function describeLink(details: LinkDetails | null): string {
   if (details === null) return 'details not available on this host';
   const { overlay, encrypted, mtu, milliseconds: ms, lossPercent: loss } = details;
   return [

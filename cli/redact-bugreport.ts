@@ -3,7 +3,7 @@
  * secret, so only content that is known to be safe is kept. Everything else is replaced by an
  * ellipsis.
  */
-export const HIDDEN = '…';
+export const REDACTED = '…';
 
 /** Config settings whose values are safe to include because they contain no credentials. */
 const SETTINGS = new Set(
@@ -45,7 +45,7 @@ const isName = (text: string): boolean =>
   (NAMES.test(text) || ADDRESSES.test(text)) &&
   text.split(/[^A-Za-z0-9]+/).every((part) => PART.test(part));
 
-const nameOnly = (text: string): string => (isName(text) ? text : HIDDEN);
+const nameOnly = (text: string): string => (isName(text) ? text : REDACTED);
 
 /**
  * Patterns that are safe in free text: words, error codes, numbers with units, addresses and paths.
@@ -59,14 +59,14 @@ const WORDS = [
 const WORD = new RegExp(`^(?:${WORDS.map(({ source }) => source).join('|')})$`);
 
 /** Redacts every token in a message that does not match a safe pattern. */
-export const plainWords = (text: string): string =>
+export const redactMessage = (text: string): string =>
   text.replace(/[^\s"'`,;()]+/g, (token) => {
     const [, word = '', end = ''] = /^(.*?)([.:!?]*)$/.exec(token) ?? [];
-    return word === '' || word === '-' || WORD.test(word) ? token : `${HIDDEN}${end}`;
+    return word === '' || word === '-' || WORD.test(word) ? token : `${REDACTED}${end}`;
   });
 
 /** Redacts the config file and strips its comments. */
-export function harmlessSettings(text: string): string {
+export function redactConfigFile(text: string): string {
   let isKnown = false;
   const lines = text.split('\n').flatMap((line) => {
     const [, name, value = ''] = /^["']?([\w-]+)["']?\s*[:=]\s*(.*)$/.exec(line) ?? [];
@@ -77,10 +77,10 @@ export function harmlessSettings(text: string): string {
     if (name !== undefined) {
       isKnown = SETTINGS.has(name);
       const isEmpty = value === '';
-      return `${nameOnly(name)}:${isEmpty ? '' : ` ${isKnown ? nameOnly(shown) : HIDDEN}`}`;
+      return `${nameOnly(name)}:${isEmpty ? '' : ` ${isKnown ? nameOnly(shown) : REDACTED}`}`;
     }
     // This line continues the value of the previous setting.
-    return shown.trim() === '' ? [] : isKnown ? nameOnly(shown) : HIDDEN;
+    return shown.trim() === '' ? [] : isKnown ? nameOnly(shown) : REDACTED;
   });
   return lines.join('\n');
 }
@@ -95,7 +95,7 @@ const STACK_FRAME = /^\s+at [\w.<>#* ]+\(?(?:file:\/\/|node:)?[\w./-]*:\d+:\d+\)
  * Redacts a log in the format of core/io/log-lines.ts. Lines in other formats are counted and
  * omitted.
  */
-export function harmlessLog(text: string): string {
+export function redactLog(text: string): string {
   let others = 0;
   const lines = text.split('\n').flatMap((line) => {
     const shown = line.startsWith('{') ? jsonLine(line) : textLine(line);
@@ -114,11 +114,15 @@ function textLine(line: string): string | null {
     const isQuoted = value.startsWith('"');
     return ` ${name}=${fieldOf(name, isQuoted ? value.slice(1, -1) : value, isQuoted ? '"' : '')}`;
   });
-  return `${start} ${plainWords(text)}${shown}`;
+  return `${start} ${redactMessage(text)}${shown}`;
 }
 
 function fieldOf(name: string, value: string, quote = ''): string {
-  const shown = TEXTS.has(name) ? plainWords(value) : FIELDS.has(name) ? nameOnly(value) : HIDDEN;
+  const shown = TEXTS.has(name)
+    ? redactMessage(value)
+    : FIELDS.has(name)
+      ? nameOnly(value)
+      : REDACTED;
   return `${quote}${shown}${quote}`;
 }
 
@@ -139,15 +143,15 @@ function jsonLine(line: string): string | null {
  * Redacts the output of `ip` and `nft`. Only comments, aliases and log prefixes can contain
  * user-supplied text, so aliases and quoted strings are removed unless they are interface names.
  */
-export const harmlessListing = (text: string, interfaces: readonly string[]): string =>
+export const redactCommandOutput = (text: string, interfaces: readonly string[]): string =>
   text
-    .replace(/^(\s*alias ).*$/gm, `$1${HIDDEN}`)
+    .replace(/^(\s*alias ).*$/gm, `$1${REDACTED}`)
     .replace(/"([^"\n]*)"/g, (whole, inner: string) =>
-      interfaces.includes(inner.replace(/\*$/, '')) ? whole : `"${HIDDEN}"`,
+      interfaces.includes(inner.replace(/\*$/, '')) ? whole : `"${REDACTED}"`,
     );
 
 /** Keeps only the well-formed resolver directives of resolv.conf. */
-export const harmlessResolvers = (text: string): string =>
+export const redactResolvConf = (text: string): string =>
   text
     .split('\n')
     .filter((line) => /^(?:nameserver|search|domain|options)(?:\s+[\w.:%-]{1,64})+$/.test(line))

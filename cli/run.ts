@@ -8,20 +8,20 @@ import type { Transport } from '../api/transport.js';
 import { closestWord } from '../core/did-you-mean.js';
 import type { Command, CommandContext } from './command-interface.js';
 import {
-  ALIASES,
+  COMMAND_ALIASES,
   COMMAND_GROUPS,
   EVERYDAY_COMMANDS,
-  REMOVED,
-  UNSUPPORTED,
+  REMOVED_COMMANDS,
+  UNSUPPORTED_COMMANDS,
 } from './command-list.js';
 import { STATUS_PAGES } from './commands/status.js';
-import { completion, SHELLS } from './completion.js';
-import { CommandFailure, commandFailure, EXIT, UsageFailure } from './exit.js';
+import { generateCompletionScript, SHELLS } from './completion.js';
+import { CommandFailure, EXIT, toCommandFailure, UsageFailure } from './exit.js';
 import { commandHelp, fullHelp, helpData, shortHelp } from './help.js';
 import type { HostActions } from './host-actions.js';
-import { optionValue } from './parse-words.js';
+import { optionValue } from './parse-args.js';
 
-export interface RunModules {
+export interface RunDeps {
   /** Creates a transport to the given endpoint, or to the default endpoints if it is null. */
   readonly connect: (endpoint: string | null) => Transport;
   readonly host: HostActions;
@@ -39,17 +39,17 @@ interface GlobalArgs {
 /**
  * Runs a command line and returns the exit code. Only throws for unexpected errors, which are bugs.
  */
-export async function run(argv: readonly string[], modules: RunModules): Promise<number> {
+export async function runCli(argv: readonly string[], deps: RunDeps): Promise<number> {
   let globals: GlobalArgs = { words: [], socket: null, json: false };
   try {
     globals = parseGlobalOptions(argv);
-    return await runCommand(globals, modules);
+    return await runCommand(globals, deps);
   } catch (error) {
-    const failure = commandFailure(error);
+    const failure = toCommandFailure(error);
     if (failure === null) throw error;
     const { exitCode, message } = failure;
     const text = failure instanceof UsageFailure ? usageError(message, globals.words[0]) : message;
-    modules.stderr(`${globals.json ? JSON.stringify({ error: text, exitCode }) : text}\n`);
+    deps.stderr(`${globals.json ? JSON.stringify({ error: text, exitCode }) : text}\n`);
     return exitCode;
   }
 }
@@ -60,34 +60,33 @@ function usageError(message: string, name: string | undefined): string {
 }
 
 function findCommand(word: string): Command | undefined {
-  const name = ALIASES.get(word) ?? word;
+  const name = COMMAND_ALIASES.get(word) ?? word;
   return COMMAND_GROUPS.flatMap(([, all]) => all).find((command) => command.name === name);
 }
 
-async function runCommand(globals: GlobalArgs, modules: RunModules): Promise<number> {
+async function runCommand(globals: GlobalArgs, deps: RunDeps): Promise<number> {
   const [name = 'help', ...rest] = globals.words;
-  if (['help', '--help', '-h'].includes(name)) return printHelp(rest[0] ?? '', globals, modules);
+  if (['help', '--help', '-h'].includes(name)) return printHelp(rest[0] ?? '', globals, deps);
   const command = findCommand(name);
   if (asksForHelp(name, rest)) {
     // `launch` prints its own help, because it appends the options of `weaver`.
-    if (command?.name === 'launch')
-      return await command.run(['--help'], contextOf(globals, modules));
-    return printHelp(name, globals, modules);
+    if (command?.name === 'launch') return await command.run(['--help'], contextOf(globals, deps));
+    return printHelp(name, globals, deps);
   }
   if (name === 'completion') {
     const shell = SHELLS.find((one) => one === rest[0]);
     if (shell === undefined) throw new UsageFailure(`expected ${SHELLS.join(', ')}`);
-    modules.stdout(completion(shell, COMMAND_GROUPS));
+    deps.stdout(generateCompletionScript(shell, COMMAND_GROUPS));
     return EXIT.ok;
   }
-  if (REMOVED.has(name)) {
+  if (REMOVED_COMMANDS.has(name)) {
     throw new CommandFailure(
       EXIT.failed,
       `The 'weave ${name}' command has been removed as of Weave Net 2.0.\n` +
         "Use 'weave launch', 'weave stop' and 'weave attach' instead.",
     );
   }
-  const reason = UNSUPPORTED.get(name);
+  const reason = UNSUPPORTED_COMMANDS.get(name);
   if (reason !== undefined) throw new CommandFailure(EXIT.failed, `weave ${name}: ${reason}`);
   // The error message must start with the same text as in Weave Net 2.
   if (command === undefined) {
@@ -102,7 +101,7 @@ async function runCommand(globals: GlobalArgs, modules: RunModules): Promise<num
         : `did you mean 'weave ${near}'?`;
     throw new CommandFailure(EXIT.failed, `Unknown 'weave' command: ${name}; ${hint}`);
   }
-  return await command.run(rest, contextOf(globals, modules));
+  return await command.run(rest, contextOf(globals, deps));
 }
 
 /** Reports whether the arguments before `--` ask for the help of the named command. */
@@ -121,7 +120,7 @@ function asksForHelp(name: string, words: readonly string[]): boolean {
  * Prints the help.
  * @param topic A command name, or `--all`. Any other value selects the short help.
  */
-function printHelp(topic: string, { json }: GlobalArgs, { stdout }: RunModules): number {
+function printHelp(topic: string, { json }: GlobalArgs, { stdout }: RunDeps): number {
   const command = findCommand(topic);
   if (json) stdout(`${JSON.stringify(helpData(COMMAND_GROUPS, command))}\n`);
   else if (command !== undefined) stdout(commandHelp(command));
@@ -130,8 +129,8 @@ function printHelp(topic: string, { json }: GlobalArgs, { stdout }: RunModules):
   return EXIT.ok;
 }
 
-function contextOf({ words, socket, json }: GlobalArgs, modules: RunModules): CommandContext {
-  const { connect, env, host, stdout, stderr } = modules;
+function contextOf({ words, socket, json }: GlobalArgs, deps: RunDeps): CommandContext {
+  const { connect, env, host, stdout, stderr } = deps;
   return {
     router: new RouterClient(connect(socket ?? launchedEndpoint(words))),
     host,

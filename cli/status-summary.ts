@@ -4,12 +4,12 @@
  * downgraded if `weave doctor` finds a problem in the router's state that the dashboard omits.
  */
 import type { Finding } from '../api/findings.js';
-import { LEVELS, type Level } from '../api/host-health.js';
+import { HEALTH_LEVELS, type HealthLevel } from '../api/host-health.js';
 import type { Overview, OverviewHost } from '../api/overview.js';
-import { namesOf, STATE_TEXTS, timeText } from '../api/overview-texts.js';
+import { formatHostList, formatLatency, HOST_STATE_LABELS } from '../api/overview-format.js';
 import type { Report } from '../api/report.js';
-import { printable } from '../core/text.js';
-import { linesOf } from './command-interface.js';
+import { escapeUnprintable } from '../core/text.js';
+import { joinLines } from './command-interface.js';
 import { formatTable } from './table.js';
 
 /** With this many rows, the summary of a healthy network fits on a screen of 24 lines. */
@@ -18,11 +18,15 @@ const MAX_PROBLEMS = 5;
 /** A peer can choose a nickname of 255 bytes, which would make every row wrap. */
 const MAX_NICKNAME_CHARS = 48;
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT'] as const;
-const LABELS: Readonly<Record<Level, string>> = { ok: 'OK', warning: 'WARNING', fault: 'FAULT' };
+const LABELS: Readonly<Record<HealthLevel, string>> = {
+  ok: 'OK',
+  warning: 'WARNING',
+  fault: 'FAULT',
+};
 
 /** A problem with a host or with one of the router's services, which `about` names. */
 interface Problem extends Pick<Finding, 'about' | 'text' | 'fix'> {
-  readonly level: Level;
+  readonly level: HealthLevel;
 }
 
 /**
@@ -36,7 +40,7 @@ export function statusSummary(
 ): string {
   const hostProblems = overview.problems.map(({ hosts, ...problem }) => ({
     ...problem,
-    about: namesOf(overview, hosts),
+    about: formatHostList(overview, hosts),
   }));
   const serviceProblems = findings
     .filter(({ state }) => state !== 'ok')
@@ -57,12 +61,12 @@ export function statusSummary(
   // Nicknames and error texts come from peers, so every line is escaped.
   return sections
     .filter((lines) => lines.length > 0)
-    .map((lines) => linesOf(lines.map(printable)))
+    .map((lines) => joinLines(lines.map(escapeUnprintable)))
     .join('\n');
 }
 
-const worstFirst = (a: { level: Level }, b: { level: Level }): number =>
-  LEVELS.indexOf(b.level) - LEVELS.indexOf(a.level);
+const worstFirst = (a: { level: HealthLevel }, b: { level: HealthLevel }): number =>
+  HEALTH_LEVELS.indexOf(b.level) - HEALTH_LEVELS.indexOf(a.level);
 
 function verdict(summary: Overview['summary'], serviceProblems: readonly Problem[]): string {
   const [worst = summary] = [summary, ...serviceProblems].sort(worstFirst);
@@ -77,7 +81,7 @@ function hostTable({ hosts }: Overview): string[] {
   const others = hosts.slice(1).sort((a, b) => worstFirst(a, b) || isConnected(a) - isConnected(b));
   const sorted = [...hosts.slice(0, 1), ...others];
   const table = formatTable(COLUMNS, sorted.slice(0, MAX_HOST_ROWS).map(hostCells));
-  const omitted = sorted.slice(MAX_HOST_ROWS).map(({ state }) => STATE_TEXTS[state]);
+  const omitted = sorted.slice(MAX_HOST_ROWS).map(({ state }) => HOST_STATE_LABELS[state]);
   if (omitted.length === 0) return table;
   const counts = [...new Set(omitted)].map(
     (state) => `${omitted.filter((other) => other === state).length} ${state}`,
@@ -91,8 +95,8 @@ function hostCells({ nickname, address, state, path }: OverviewHost): string[] {
   return [
     isLong ? `${nickname.slice(0, MAX_NICKNAME_CHARS - 1)}…` : nickname,
     address ?? '-',
-    STATE_TEXTS[state],
-    rttMs === null ? '-' : timeText(rttMs),
+    HOST_STATE_LABELS[state],
+    rttMs === null ? '-' : formatLatency(rttMs),
   ];
 }
 

@@ -1,5 +1,5 @@
 /** Formats the tables of `weave status` and `weave top`. */
-import { printable } from '../core/text.js';
+import { escapeUnprintable } from '../core/text.js';
 
 /**
  * Aligns the cells in columns and escapes control characters. Returns the title line and one line
@@ -10,7 +10,7 @@ export function formatTable(
   titles: readonly string[],
   rows: readonly (readonly string[])[],
 ): string[] {
-  const escaped = [titles, ...rows].map((row) => row.map(printable));
+  const escaped = [titles, ...rows].map((row) => row.map(escapeUnprintable));
   const aligned = escaped.map((row) => (row.length < titles.length ? row.slice(0, -1) : row));
   const widths = titles.map((_, column) =>
     Math.max(...aligned.map((row) => row[column]?.length ?? 0)),

@@ -1,7 +1,7 @@
 /** Tells the user why a request is blocked when address allocation takes a long time. */
 
-import { inOneLine } from '../api/findings.js';
-import { RequestRefused, Unreachable } from '../api/transport.js';
+import { formatFinding } from '../api/findings.js';
+import { ApiResponseError, RouterUnreachableError } from '../api/transport.js';
 import { WorkloadEndpoints } from '../api/workloads.js';
 import type { CommandContext } from './command-interface.js';
 
@@ -11,17 +11,21 @@ const EXPLAIN_AFTER_MS = 3_000;
 /**
  * Awaits a request that is already in flight, and prints the pending IPAM problems if it is slow.
  */
-export async function explainWait<T>(context: CommandContext, request: Promise<T>): Promise<T> {
+export async function awaitAddressAllocation<T>(
+  context: CommandContext,
+  request: Promise<T>,
+): Promise<T> {
   const explain = async (): Promise<void> => {
     const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
     if (findings.length === 0) return;
     context.note("Waiting for an address (run 'weave ipam check' to see this again):");
-    for (const finding of findings) context.note(`  ${inOneLine(finding)}`);
+    for (const finding of findings) context.note(`  ${formatFinding(finding)}`);
   };
   const cancel = context.host.after(EXPLAIN_AFTER_MS, () => {
     explain().catch((error: unknown) => {
       // Ignore API errors here, because the main request will report the same error.
-      if (!(error instanceof Unreachable || error instanceof RequestRefused)) throw error;
+      if (!(error instanceof RouterUnreachableError || error instanceof ApiResponseError))
+        throw error;
     });
   });
   try {

@@ -1,20 +1,20 @@
 /** Connects the CNI operations to the router's host networking and IP allocator. */
 
 import { dirname, join } from 'node:path';
-import { attachmentIdent, type CniReply, type CniRequest } from '../api/cni.js';
+import { type CniReply, type CniRequest, cniAttachmentId } from '../api/cni.js';
 import type { Env } from '../core/env.js';
 import { errorCode, errorText } from '../core/errors.js';
 import { bootId } from '../core/io/boot-id.js';
 import { type Cidr, type Family, formatCidr } from '../core/ip.js';
-import type { HostModules } from '../host/linux/host-modules.js';
+import type { HostDeps } from '../host/linux/host-modules.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { AttachControl } from '../workloads/attach-control.js';
-import type { BookRunner } from '../workloads/registry/book-runner.js';
-import type { Connector } from '../workloads/registry/connect.js';
-import { NO_WISH } from '../workloads/registry/workload-book.js';
+import type { WorkloadConnector } from '../workloads/registry/connect.js';
+import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
+import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
 import type { SectionStore, WorkloadStore } from '../workloads/registry/workload-store.js';
-import { CniLeftovers } from './cni-leftovers.js';
 import { type ConnectedPod, PodNetwork } from './pod-network.js';
+import { CniSpoolReplayer } from './spool-replayer.js';
 import { type CniState, cniSection } from './state.js';
 import { CniVerbs } from './verbs.js';
 
@@ -28,8 +28,8 @@ export interface CniServiceOptions {
 }
 
 export interface CniServiceDeps {
-  readonly hostModules: HostModules;
-  readonly connector: Connector;
+  readonly hostDeps: HostDeps;
+  readonly connector: WorkloadConnector;
   /** The IP allocator, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
   /**
@@ -37,7 +37,7 @@ export interface CniServiceDeps {
    * cluster.
    */
   readonly families: () => readonly Family[];
-  readonly workloads: Pick<BookRunner, 'expect' | 'wish' | 'lead'>;
+  readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'addSpec' | 'setRoutes'>;
   readonly workloadStore: WorkloadStore;
   readonly env: Env;
 }
@@ -51,7 +51,7 @@ export interface CniRouter extends Pick<AttachControl, 'expose'> {
 export class CniService {
   readonly #network: PodNetwork;
   readonly #verbs: CniVerbs;
-  readonly #leftovers: CniLeftovers;
+  readonly #leftovers: CniSpoolReplayer;
   readonly #workloadStore: SectionStore<CniState>;
   /**
    * Identifies the current boot. It includes the network namespace's inode, so it also changes when
@@ -68,32 +68,32 @@ export class CniService {
    * @throws {SysError} If a system call fails.
    */
   constructor(options: CniServiceOptions, deps: CniServiceDeps) {
-    const { hostModules, connector, ipam, families, workloads, workloadStore } = deps;
+    const { hostDeps, connector, ipam, families, workloads, workloadStore } = deps;
     const { env } = deps;
     this.#env = env;
-    this.#network = new PodNetwork(options, { ...hostModules, connector });
+    this.#network = new PodNetwork(options, { ...hostDeps, connector });
     this.#verbs = new CniVerbs({
       network: this.#network,
       addresses: ipam,
-      twins: hostModules.twins,
+      twins: hostDeps.twins,
       families,
       expose: (subnet, signal) => this.#expose(subnet, signal),
       ready: () => this.#control?.ready() ?? false,
       onConnected: (ident, port, { addresses, routes }) => {
         workloads.expect(ident, port);
-        workloads.wish(ident, { ...NO_WISH, cidrs: addresses.map(formatCidr) });
+        workloads.addSpec(ident, { ...EMPTY_ATTACH_SPEC, cidrs: addresses.map(formatCidr) });
         const texts = routes.map(({ destination, gateway }) => ({
           destination: formatCidr(destination),
           gateway,
         }));
-        workloads.lead(ident, texts);
+        workloads.setRoutes(ident, texts);
       },
       onIgnored: (field) => this.#logIgnoredField(field),
     });
     const directory = join(dirname(options.dbPrefix), 'cni');
     this.#workloadStore = workloadStore.section(cniSection);
-    this.#boot = `${bootId()} ${hostModules.netns.host.inode}`;
-    this.#leftovers = new CniLeftovers(directory, {
+    this.#boot = `${bootId()} ${hostDeps.netns.host.inode}`;
+    this.#leftovers = new CniSpoolReplayer(directory, {
       env,
       perform: async (request) =>
         'result' in (await this.#verbs.run(request, new AbortController().signal)),
@@ -142,7 +142,7 @@ export class CniService {
   connectedPods(): readonly ConnectedPod[] {
     return this.#network.connectedPods().map((one) => {
       if (one.ips.length > 0) return one;
-      const ident = attachmentIdent(one.network, one.containerId, one.interface);
+      const ident = cniAttachmentId(one.network, one.containerId, one.interface);
       return { ...one, ips: this.#verbs.addressesOf(ident) };
     });
   }

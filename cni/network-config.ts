@@ -9,11 +9,11 @@ import {
   CniCode,
   CniError,
   type CniRequest,
-  DEFAULT_VERSION,
-  isForeignIpam,
-  SUPPORTED_VERSIONS,
+  DEFAULT_CNI_VERSION,
+  isThirdPartyIpam,
+  SUPPORTED_CNI_VERSIONS,
 } from '../api/cni.js';
-import { type Cidr, familyOf, type Ip, networkOf, parseCidr, parseIp, toIp } from '../core/ip.js';
+import { type Cidr, type Ip, ipFamily, networkOf, parseCidr, parseIp, toIp } from '../core/ip.js';
 import { isGroupMac, type Mac, parseMac } from '../core/mac.js';
 import { canParse } from '../core/text.js';
 
@@ -31,10 +31,10 @@ const address = parsed(parseIp, 'expected an IP address');
 const route = z
   .object({ dst: cidr, gw: address.optional() })
   .refine(
-    ({ dst, gw }) => gw === undefined || familyOf(dst.address) === familyOf(gw),
+    ({ dst, gw }) => gw === undefined || ipFamily(dst.address) === ipFamily(gw),
     'expected a gateway of the same family as the destination',
   )
-  .transform(({ dst, gw = null }): Route => ({ destination: dst, gateway: gw }));
+  .transform(({ dst, gw = null }): PodRoute => ({ destination: dst, gateway: gw }));
 const attachment = z.object({ containerID: z.string(), ifname: z.string() });
 const dns = z.record(z.string(), z.unknown());
 
@@ -59,7 +59,7 @@ const runtimeConfig = z.object({
 });
 
 const schema = z.object({
-  cniVersion: z.string().default(DEFAULT_VERSION),
+  cniVersion: z.string().default(DEFAULT_CNI_VERSION),
   name: z
     .string()
     .regex(
@@ -87,7 +87,7 @@ const schema = z.object({
     .optional(),
 });
 
-export interface Route {
+export interface PodRoute {
   readonly destination: Cidr;
   /** The next hop, or null to use the pod's gateway. */
   readonly gateway: Ip | null;
@@ -128,14 +128,14 @@ const RUNTIME_FIELDS = [
  * @throws {CniError} If the version is incompatible, a field is unsupported or the configuration is
  *   invalid.
  */
-export function parseConfig(
+export function parseCniConfig(
   value: Readonly<Record<string, unknown>>,
   { plugin, command }: Pick<CniRequest, 'plugin' | 'command'>,
   routerBridge: string,
   onIgnored: (field: string) => void,
 ): CniConfig {
   const ipam = (value['ipam'] ?? {}) as Readonly<Record<string, unknown>>;
-  const isForeign = plugin === 'weave-net' && isForeignIpam(ipam['type']);
+  const isForeign = plugin === 'weave-net' && isThirdPartyIpam(ipam['type']);
   const entries = Object.entries(value).filter(
     ([key]) => plugin === 'weave-net' || IPAM_FIELDS.has(key),
   );
@@ -196,33 +196,33 @@ function unknownFields(fields: object, known: readonly string[], prefix: string)
  * @throws {CniError} With code 1 if it is not.
  */
 function checkVersion(version: string): void {
-  if ((SUPPORTED_VERSIONS as readonly string[]).includes(version)) return;
+  if ((SUPPORTED_CNI_VERSIONS as readonly string[]).includes(version)) return;
   throw new CniError(
     CniCode.incompatibleVersion,
     `incompatible CNI version "${version}"`,
-    `set cniVersion to one of ${SUPPORTED_VERSIONS.join(', ')}`,
+    `set cniVersion to one of ${SUPPORTED_CNI_VERSIONS.join(', ')}`,
   );
 }
 
-export const subnetOf = (config: CniConfig): Cidr | null =>
+export const configuredSubnet = (config: CniConfig): Cidr | null =>
   config.ipam.subnet === undefined ? null : networkOf(config.ipam.subnet);
 
 /**
  * A static address requested for a pod. If `prefixLength` is null, the subnet's prefix length is
  * used.
  */
-export interface WantedAddress {
+export interface RequestedPodAddress {
   readonly ip: Ip;
   readonly prefixLength: number | null;
 }
 
 /** The static addresses and MAC address requested for a pod. */
-export interface Wishes {
+export interface RequestedPodAddressing {
   /**
    * One address, or an IPv4 address and its derived IPv6 address. If empty, any address is
    * allocated.
    */
-  readonly addresses: readonly WantedAddress[];
+  readonly addresses: readonly RequestedPodAddress[];
   readonly mac: Mac | null;
 }
 
@@ -231,7 +231,10 @@ export interface Wishes {
  * `args.cni`, which takes precedence over `CNI_ARGS`.
  * @throws {CniError} If a value is invalid. The error names the field.
  */
-export function wishesOf(config: CniConfig, { arguments: given = {} }: CniRequest): Wishes {
+export function parseRequestedAddressing(
+  config: CniConfig,
+  { arguments: given = {} }: CniRequest,
+): RequestedPodAddressing {
   const { runtimeConfig: capabilities, args } = config;
   const ips = [
     ['runtimeConfig.ips', capabilities.ips],
@@ -251,7 +254,7 @@ export function wishesOf(config: CniConfig, { arguments: given = {} }: CniReques
   };
 }
 
-function parseWantedAddress(field: string, text: string): WantedAddress {
+function parseWantedAddress(field: string, text: string): RequestedPodAddress {
   const ip = toIp(text);
   if (ip !== null) return { ip, prefixLength: null };
   if (canParse(parseCidr)(text)) {
@@ -270,7 +273,7 @@ function parseWantedMac(field: string, text: string): Mac {
 }
 
 /** Returns the configuration's DNS settings, with the runtime's overrides applied. */
-export function dnsOf({ dns: configured, runtimeConfig: { dns: wanted } }: CniConfig) {
+export function mergeDnsSettings({ dns: configured, runtimeConfig: { dns: wanted } }: CniConfig) {
   const { servers, searches, options } = wanted;
   return {
     ...configured,

@@ -7,46 +7,46 @@
 import { CniCode, CniError, type CniRequest } from '../api/cni.js';
 import { MULTICAST_NETWORK } from '../core/host-cidr.js';
 import {
-  bitsOf,
+  addressBits,
   type Cidr,
   cidrContains,
   type Family,
-  familyOf,
   formatCidr,
   type Ip,
+  ipFamily,
   networkOf,
   parseCidr,
 } from '../core/ip.js';
-import type { Ipv6Twins } from '../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import type { PlannedRoute } from '../workloads/registry/connect.js';
-import { type CniConfig, dnsOf, type Route } from './network-config.js';
-import { type AttachmentResult, parseForeignResult, type ResultAddress } from './result.js';
+import { type CniConfig, mergeDnsSettings, type PodRoute } from './network-config.js';
+import { type AttachmentResult, parseDelegatedIpamResult, type ResultAddress } from './result.js';
 
 const MULTICAST = ['ff00::/8', MULTICAST_NETWORK].map(parseCidr);
 const ANYWHERE = { 4: parseCidr('0.0.0.0/0'), 6: parseCidr('::/0') } as const;
 
-export const isOfFamily =
+export const matchesFamilyOf =
   (ip: Ip) =>
   ({ address }: Cidr): boolean =>
-    familyOf(address) === familyOf(ip);
+    ipFamily(address) === ipFamily(ip);
 
 /**
  * Builds a CNI result from addresses assigned by the built-in allocator.
  * @param families The address families that pods should get.
  * @throws {CniError} If no address of those families is available.
  */
-export function offerOf(
+export function resultFromAllocator(
   config: CniConfig,
   granted: readonly Cidr[],
-  twins: Ipv6Twins,
+  twins: Ipv6Mapping,
   families: readonly Family[],
 ): AttachmentResult {
   // Linux disables IPv6 on interfaces whose MTU is below 1280.
   const supportsIpv6 = !config.mtu || config.mtu >= IPV6_MIN_MTU;
-  const all = supportsIpv6 ? twins.complete(granted) : granted;
+  const all = supportsIpv6 ? twins.withDerived(granted) : granted;
   const cidrs = families.flatMap((family) =>
-    all.filter(({ address }) => familyOf(address) === family),
+    all.filter(({ address }) => ipFamily(address) === family),
   );
   if (cidrs.length === 0) {
     throw new CniError(
@@ -58,18 +58,21 @@ export function offerOf(
   const { gateway = null, routes = [] } = config.ipam;
   const ips = cidrs.map((address) => ({
     address,
-    gateway: gateway !== null && isOfFamily(gateway)(address) ? gateway : null,
+    gateway: gateway !== null && matchesFamilyOf(gateway)(address) ? gateway : null,
   }));
-  return { interfaces: [], ips, routes, dns: dnsOf(config) };
+  return { interfaces: [], ips, routes, dns: mergeDnsSettings(config) };
 }
 
 /**
  * Builds a CNI result from the output of a third-party IPAM plugin.
  * @throws {CniError} If the plugin returned no address.
  */
-export function foreignOffer({ ipamResult }: CniRequest, config: CniConfig): AttachmentResult {
-  const foreign = parseForeignResult(ipamResult);
-  return { ...foreign, dns: { ...foreign.dns, ...dnsOf(config) } };
+export function resultFromDelegatedIpam(
+  { ipamResult }: CniRequest,
+  config: CniConfig,
+): AttachmentResult {
+  const foreign = parseDelegatedIpamResult(ipamResult);
+  return { ...foreign, dns: { ...foreign.dns, ...mergeDnsSettings(config) } };
 }
 
 /**
@@ -87,9 +90,9 @@ export async function addRoutes(
   const isDefault = config.ipam.routes === undefined && offer.routes.length === 0;
   const hasGateway = offer.ips.some(({ gateway }) => gateway !== null);
   const ips: ResultAddress[] = [];
-  const routes: Route[] = [];
+  const routes: PodRoute[] = [];
   for (const { address, gateway: known } of offer.ips) {
-    const isSameFamily = isOfFamily(address.address);
+    const isSameFamily = matchesFamilyOf(address.address);
     const isFirst = !ips.some((one) => isSameFamily(one.address));
     const own = isFirst ? offer.routes.filter(({ destination }) => isSameFamily(destination)) : [];
     const needsDefaultRoute = isFirst && isDefault && (known !== null || !hasGateway);
@@ -98,14 +101,14 @@ export async function addRoutes(
     ips.push({ address, gateway });
     routes.push(...own);
     if (needsDefaultRoute && gateway !== null) {
-      routes.push({ destination: ANYWHERE[familyOf(gateway)], gateway });
+      routes.push({ destination: ANYWHERE[ipFamily(gateway)], gateway });
     }
   }
   return { ...offer, ips, routes };
 }
 
 /** Returns whether a route uses the pod's gateway. Multicast routes are on-link instead. */
-const usesPodGateway = ({ destination, gateway }: Route): boolean =>
+const usesPodGateway = ({ destination, gateway }: PodRoute): boolean =>
   gateway === null && !MULTICAST.some((network) => cidrContains(network, destination.address));
 
 /**
@@ -117,7 +120,7 @@ export function planRoutes({
   routes,
 }: Pick<AttachmentResult, 'ips' | 'routes'>): readonly PlannedRoute[] {
   return ips.flatMap(({ address, gateway }, index) => {
-    const isSameFamily = isOfFamily(address.address);
+    const isSameFamily = matchesFamilyOf(address.address);
     if (ips.findIndex((one) => isSameFamily(one.address)) !== index) return [];
     const planned = routes
       .map((route) => ({
@@ -127,7 +130,7 @@ export function planRoutes({
       .filter(({ destination }) => isSameFamily(destination));
     if (gateway === null || planned.length === 0) return planned;
     if (cidrContains(networkOf(address), gateway)) return planned;
-    const itself = { address: gateway, prefixLength: bitsOf(gateway) };
+    const itself = { address: gateway, prefixLength: addressBits(gateway) };
     return [{ destination: itself, gateway: null }, ...planned];
   });
 }

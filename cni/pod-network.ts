@@ -3,13 +3,13 @@
  * runtime supplies.
  */
 import { existsSync } from 'node:fs';
-import { ATTACHMENT_PREFIX, attachmentOf, CniCode, CniError } from '../api/cni.js';
+import { ATTACHMENT_PREFIX, CniCode, CniError, parseCniAttachmentId } from '../api/cni.js';
 import { type Cidr, formatCidr } from '../core/ip.js';
 import { formatMac } from '../core/mac.js';
-import type { HostModules, NetnsHandle } from '../host/linux/host-modules.js';
+import type { HostDeps, NetnsHandle } from '../host/linux/host-modules.js';
 import { podPortName } from '../host/linux/interface-names.js';
 import type { LinkState } from '../host/linux/link-state.js';
-import type { Connector, ConnectPlan } from '../workloads/registry/connect.js';
+import type { ConnectPlan, WorkloadConnector } from '../workloads/registry/connect.js';
 import type { ResultInterface } from './result.js';
 
 export type PodPlan = Pick<ConnectPlan, 'pod' | 'routes' | 'mac' | 'mtu' | 'hairpin'> & {
@@ -51,8 +51,8 @@ export interface PodNetworkOptions {
   readonly procPath: string;
 }
 
-export type PodNetworkDeps = Pick<HostModules, 'ip' | 'netns'> & {
-  readonly connector: Connector;
+export type PodNetworkDeps = Pick<HostDeps, 'ip' | 'netns'> & {
+  readonly connector: WorkloadConnector;
 };
 
 /** Manages the pod interfaces on this host's bridge. */
@@ -124,7 +124,7 @@ export class PodNetwork {
   connectedPods(): readonly ConnectedPod[] {
     const ports = new Map(this.#deps.connector.podPorts().map((port) => [port.name, port]));
     return this.#ports(ATTACHMENT_PREFIX).flatMap(({ alias, name }) => {
-      const attachment = attachmentOf(alias);
+      const attachment = parseCniAttachmentId(alias);
       if (attachment === null) return [];
       const { network, containerId, ifName } = attachment;
       const port = ports.get(name);

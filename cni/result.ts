@@ -7,14 +7,14 @@ import { CniCode, CniError } from '../api/cni.js';
 import {
   type Cidr,
   type Family,
-  familyOf,
   formatCidr,
   type Ip,
+  ipFamily,
   parseCidr,
   parseIp,
   toIp,
 } from '../core/ip.js';
-import type { Route } from './network-config.js';
+import type { PodRoute } from './network-config.js';
 
 export interface ResultInterface {
   readonly name: string;
@@ -35,25 +35,25 @@ export interface AttachmentResult {
   readonly interfaces: readonly ResultInterface[];
   /** The pod's addresses, with IPv4 first. */
   readonly ips: readonly ResultAddress[];
-  readonly routes: readonly Route[];
+  readonly routes: readonly PodRoute[];
   readonly dns: Readonly<Record<string, unknown>>;
 }
 
 /** Index of the pod end in `interfaces`. */
 const POD_INTERFACE = 1;
 
-export function formatResult(
+export function formatCniResult(
   version: string,
   { interfaces, ips, routes, dns }: AttachmentResult,
 ): Record<string, unknown> {
-  const routesField = (some: readonly Route[]): object =>
+  const routesField = (some: readonly PodRoute[]): object =>
     some.length === 0 ? {} : { routes: some.map(formatRoute) };
   if (version.startsWith('0.1.') || version.startsWith('0.2.')) {
     const part = (family: Family): object => {
-      const first = ips.find(({ address }) => familyOf(address.address) === family);
+      const first = ips.find(({ address }) => ipFamily(address.address) === family);
       if (first === undefined) return {};
       const { address, ...gateway } = formatAddress(first);
-      const own = routes.filter(({ destination }) => familyOf(destination.address) === family);
+      const own = routes.filter(({ destination }) => ipFamily(destination.address) === family);
       return { [`ip${family}`]: { ip: address, ...gateway, ...routesField(own) } };
     };
     return { cniVersion: version, ...part(4), ...part(6), dns };
@@ -64,7 +64,7 @@ export function formatResult(
     ...(interfaces.length === 0 ? {} : { interfaces }),
     ips: ips.map((one) => ({
       // CNI 1.0.0 removed the `version` field.
-      ...(version.startsWith('0.') ? { version: `${familyOf(one.address.address)}` } : {}),
+      ...(version.startsWith('0.') ? { version: `${ipFamily(one.address.address)}` } : {}),
       ...place,
       ...formatAddress(one),
     })),
@@ -78,7 +78,7 @@ const formatAddress = ({ address, gateway }: ResultAddress) => ({
   ...(gateway === null ? {} : { gateway }),
 });
 
-const formatRoute = ({ destination, gateway }: Route) => ({
+const formatRoute = ({ destination, gateway }: PodRoute) => ({
   dst: formatCidr(destination),
   ...(gateway === null ? {} : { gw: gateway }),
 });
@@ -101,7 +101,7 @@ const foreignResult = z.object({
  * @throws {CniError} If the result contains no address.
  * @throws {DecodeError} If an address is invalid.
  */
-export function parseForeignResult(value: unknown): AttachmentResult {
+export function parseDelegatedIpamResult(value: unknown): AttachmentResult {
   const parsed = foreignResult.safeParse(value);
   const { ip4, ip6, ips = [], routes = [], dns = {} } = parsed.success ? parsed.data : {};
   const old = [ip4, ip6].flatMap((part) => part ?? []);
@@ -115,7 +115,7 @@ export function parseForeignResult(value: unknown): AttachmentResult {
   }));
   return {
     interfaces: [],
-    ips: addresses.sort((a, b) => familyOf(a.address.address) - familyOf(b.address.address)),
+    ips: addresses.sort((a, b) => ipFamily(a.address.address) - ipFamily(b.address.address)),
     routes: [...old.flatMap((part) => part.routes ?? []), ...routes].map(({ dst, gw }) => ({
       destination: parseCidr(dst),
       gateway: toIp(gw ?? ''),
@@ -135,7 +135,7 @@ const previousResult = foreignResult.extend({
  * Returns the addresses that `prevResult` lists for one of the pod's interfaces.
  * @throws {CniError} If `prevResult` is malformed.
  */
-export function previousAddresses(value: unknown, ifName: string): string[] {
+export function addressesFromPrevResult(value: unknown, ifName: string): string[] {
   const parsed = previousResult.safeParse(value);
   if (!parsed.success) {
     throw new CniError(

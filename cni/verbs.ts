@@ -7,41 +7,47 @@
 
 import {
   ATTACHMENT_PREFIX,
-  attachmentIdent,
   CniCode,
   CniError,
   type CniReply,
   type CniRequest,
-  isForeignIpam,
-  networkPrefix,
+  cniAttachmentId,
+  cniNetworkIdPrefix,
+  isThirdPartyIpam,
 } from '../api/cni.js';
 import { errorText } from '../core/errors.js';
 import {
-  bitsOf,
+  addressBits,
   type Cidr,
   cidrContains,
   type Family,
-  familyOf,
   formatCidr,
   type Ip,
+  ipFamily,
   isLinkLocal,
   networkOf,
 } from '../core/ip.js';
-import type { Ipv6Twins } from '../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { IpamRunner } from '../ipam/io/runner.js';
 import type { PlannedRoute } from '../workloads/registry/connect.js';
 import {
   type CniConfig,
-  parseConfig,
-  subnetOf,
-  type WantedAddress,
-  type Wishes,
-  wishesOf,
+  configuredSubnet,
+  parseCniConfig,
+  parseRequestedAddressing,
+  type RequestedPodAddress,
+  type RequestedPodAddressing,
 } from './network-config.js';
-import { addRoutes, foreignOffer, isOfFamily, offerOf, planRoutes } from './pod-addressing.js';
+import {
+  addRoutes,
+  matchesFamilyOf,
+  planRoutes,
+  resultFromAllocator,
+  resultFromDelegatedIpam,
+} from './pod-addressing.js';
 import type { PodNetwork } from './pod-network.js';
-import { type AttachmentResult, formatResult, previousAddresses } from './result.js';
+import { type AttachmentResult, addressesFromPrevResult, formatCniResult } from './result.js';
 
 /** Queue key for exposing the bridge. It cannot collide with an attachment identifier. */
 const EXPOSE_KEY = 'expose';
@@ -50,28 +56,28 @@ const EXPOSE_KEY = 'expose';
  * The IP allocator as CNI uses it. A pod's address is released by DEL or GC, not when its bridge
  * port disappears.
  */
-export interface PodAddresses {
+export interface PodAddressAllocator {
   readonly defaultSubnet: Cidr;
   /** The whole allocation range. */
   readonly universe: Cidr;
   readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'list' | 'lookup' | 'release'>;
 }
 
-export type VerbsNetwork = Pick<
+export type CniVerbsNetwork = Pick<
   PodNetwork,
   'bridge' | 'bridgeAddresses' | 'attach' | 'addresses' | 'missing' | 'idents' | 'remove'
 >;
 
-export interface ConnectedPod {
+export interface PodAddressesAndRoutes {
   readonly addresses: readonly Cidr[];
   readonly routes: readonly PlannedRoute[];
 }
 
-export interface VerbsDeps {
-  readonly network: VerbsNetwork;
+export interface CniVerbsDeps {
+  readonly network: CniVerbsNetwork;
   /** The IP allocator, or null if IPAM is disabled. */
-  readonly addresses: PodAddresses | null;
-  readonly twins: Ipv6Twins;
+  readonly addresses: PodAddressAllocator | null;
+  readonly twins: Ipv6Mapping;
   /** Returns the address families that the cluster uses for pods. */
   readonly families: () => readonly Family[];
   /** Assigns the bridge an address in the subnet, or in the default subnet if `subnet` is null. */
@@ -80,7 +86,7 @@ export interface VerbsDeps {
   /**
    * Called after a pod is attached, with its addresses and the routes that go through this host.
    */
-  readonly onConnected: (ident: string, port: string, given: ConnectedPod) => void;
+  readonly onConnected: (ident: string, port: string, given: PodAddressesAndRoutes) => void;
   /** Called for each configuration field that is ignored. */
   readonly onIgnored: (field: string) => void;
 }
@@ -92,7 +98,7 @@ interface Attachment {
 }
 
 export class CniVerbs {
-  readonly #deps: VerbsDeps;
+  readonly #deps: CniVerbsDeps;
   /**
    * Serialises the commands for each attachment, and attempts to expose the bridge. BOUNDED by the
    * number of API connections.
@@ -100,7 +106,7 @@ export class CniVerbs {
   readonly #queue = new SerialQueue();
   readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
 
-  constructor(deps: VerbsDeps) {
+  constructor(deps: CniVerbsDeps) {
     this.#deps = deps;
   }
 
@@ -108,9 +114,9 @@ export class CniVerbs {
   async run(request: CniRequest, signal: AbortSignal): Promise<CniReply> {
     try {
       const { network, onIgnored } = this.#deps;
-      const config = parseConfig(request.config, request, network.bridge, onIgnored);
+      const config = parseCniConfig(request.config, request, network.bridge, onIgnored);
       const { containerId, ifName, command } = request;
-      const ident = attachmentIdent(config.name, containerId, ifName);
+      const ident = cniAttachmentId(config.name, containerId, ifName);
       const attachment = { request, config, ident };
       if (command === 'STATUS') return { result: this.#status() };
       if (command === 'GC') return { result: await this.#collect(config) };
@@ -150,19 +156,24 @@ export class CniVerbs {
   }
 
   async #allocate({ request, config, ident }: Attachment, signal: AbortSignal) {
-    const { cidrs } = await this.#obtain(ident, config, wishesOf(config, request), signal);
-    return formatResult(config.cniVersion, this.#offer(config, cidrs));
+    const { cidrs } = await this.#obtain(
+      ident,
+      config,
+      parseRequestedAddressing(config, request),
+      signal,
+    );
+    return formatCniResult(config.cniVersion, this.#offer(config, cidrs));
   }
 
   /** Allocates or claims the attachment's address. A repeated call returns the existing address. */
   async #obtain(
     ident: string,
     config: CniConfig,
-    { addresses: wanted }: Wishes,
+    { addresses: wanted }: RequestedPodAddressing,
     signal: AbortSignal,
   ): Promise<{ readonly cidrs: readonly Cidr[]; readonly fresh: boolean }> {
     const { runner } = this.#builtIn();
-    const subnet = subnetOf(config);
+    const subnet = configuredSubnet(config);
     const holder = { ident, watched: false };
     if (wanted.length === 0) {
       const { cidr, fresh } = await runner.allocate({ ...holder, subnet }, { signal });
@@ -185,16 +196,17 @@ export class CniVerbs {
    * Validates the requested static addresses. Returns them with prefix lengths, along with the IPv4
    * address to claim.
    */
-  #locate(wanted: readonly WantedAddress[], subnet: Cidr | null) {
+  #locate(wanted: readonly RequestedPodAddress[], subnet: Cidr | null) {
     const { twins } = this.#deps;
     const { defaultSubnet, universe } = this.#builtIn();
-    const network = twins.expectIpv4Of(subnet ?? defaultSubnet);
+    const network = twins.requireIpv4Cidr(subnet ?? defaultSubnet);
     const range = subnet === null ? universe : network;
     const cidrs = wanted.map(({ ip, prefixLength }) => ({
       address: ip,
-      prefixLength: prefixLength ?? network.prefixLength + bitsOf(ip) - bitsOf(network.address),
+      prefixLength:
+        prefixLength ?? network.prefixLength + addressBits(ip) - addressBits(network.address),
     }));
-    const [ipv4, ...others] = cidrs.map((cidr) => twins.expectIpv4Of(cidr));
+    const [ipv4, ...others] = cidrs.map((cidr) => twins.requireIpv4Cidr(cidr));
     if (ipv4 !== undefined && !cidrContains(range, ipv4.address)) {
       throw new CniError(
         CniCode.invalidConfig,
@@ -217,12 +229,14 @@ export class CniVerbs {
     if (request.netns === '') {
       throw new CniError(CniCode.invalidEnvironment, 'CNI_NETNS: ADD requires a network namespace');
     }
-    const isForeign = isForeignIpam(config.ipam.type);
-    const requested = wishesOf(config, request);
+    const isForeign = isThirdPartyIpam(config.ipam.type);
+    const requested = parseRequestedAddressing(config, request);
     const granted = isForeign ? null : await this.#obtain(ident, config, requested, signal);
     try {
       const offer =
-        granted === null ? foreignOffer(request, config) : this.#offer(config, granted.cidrs);
+        granted === null
+          ? resultFromDelegatedIpam(request, config)
+          : this.#offer(config, granted.cidrs);
       const own = new Set<Ip>();
       const given = await addRoutes(offer, config, async (cidr) => {
         const gateway = await this.#gateway(cidr, config, signal);
@@ -250,7 +264,7 @@ export class CniVerbs {
       const routes = given.routes.filter(
         ({ destination }) => !elsewhere.has(formatCidr(networkOf(destination))),
       );
-      return formatResult(config.cniVersion, { ...given, interfaces, routes });
+      return formatCniResult(config.cniVersion, { ...given, interfaces, routes });
     } catch (error) {
       if (granted?.fresh === true) await allocator?.runner.release(ident);
       throw error;
@@ -259,7 +273,7 @@ export class CniVerbs {
 
   #offer(config: CniConfig, granted: readonly Cidr[]): AttachmentResult {
     const { twins, families } = this.#deps;
-    return offerOf(config, granted, twins, families());
+    return resultFromAllocator(config, granted, twins, families());
   }
 
   /**
@@ -268,9 +282,9 @@ export class CniVerbs {
    */
   async #gateway(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
     const { network } = this.#deps;
-    const isForeign = isForeignIpam(config.ipam.type);
+    const isForeign = isThirdPartyIpam(config.ipam.type);
     const find = (): Cidr | undefined => {
-      const all = network.bridgeAddresses().filter(isOfFamily(address.address));
+      const all = network.bridgeAddresses().filter(matchesFamilyOf(address.address));
       const own = all.filter((one) => !isLinkLocal(one));
       return own.find((one) => cidrContains(networkOf(address), one.address)) ?? own[0];
     };
@@ -279,13 +293,13 @@ export class CniVerbs {
       // A host's first pods often start concurrently. Serialise them so that the bridge is exposed
       // only once.
       found = await this.#queue.run(EXPOSE_KEY, async () => {
-        const subnet = isForeign ? null : subnetOf(config);
+        const subnet = isForeign ? null : configuredSubnet(config);
         if (find() === undefined) await this.#deps.expose(subnet, signal);
         return find();
       });
     }
     if (found !== undefined) return found.address;
-    const text = `no gateway: the bridge has no IPv${familyOf(address.address)} address`;
+    const text = `no gateway: the bridge has no IPv${ipFamily(address.address)} address`;
     throw new CniError(CniCode.failed, text, 'set ipam.gateway or run "weave expose CIDR"');
   }
 
@@ -294,7 +308,7 @@ export class CniVerbs {
     const { network, addresses } = this.#deps;
     // Remove the interface first, because a released address may be reassigned immediately.
     if (request.plugin === 'weave-net') await network.remove(ident);
-    if (addresses === null || isForeignIpam(config.ipam.type)) return;
+    if (addresses === null || isThirdPartyIpam(config.ipam.type)) return;
     await addresses.runner.release(ident);
     // Weave Net 2 stored addresses under the bare container ID.
     await addresses.runner.release(request.containerId);
@@ -302,8 +316,11 @@ export class CniVerbs {
 
   #check({ request, config, ident }: Attachment): void {
     const { network, addresses } = this.#deps;
-    const isForeign = isForeignIpam(config.ipam.type);
-    if (!isForeign && (addresses?.runner.lookup(ident, subnetOf(config)) ?? []).length === 0) {
+    const isForeign = isThirdPartyIpam(config.ipam.type);
+    if (
+      !isForeign &&
+      (addresses?.runner.lookup(ident, configuredSubnet(config)) ?? []).length === 0
+    ) {
       throw checkFailed('the address is not allocated on this host');
     }
     if (request.plugin === 'weave-ipam') return;
@@ -316,7 +333,7 @@ export class CniVerbs {
         'prevResult: CHECK requires the result of the previous ADD',
       );
     }
-    const wanted = previousAddresses(config.prevResult, request.ifName);
+    const wanted = addressesFromPrevResult(config.prevResult, request.ifName);
     const lost = wanted.find((address) => !present.includes(address));
     if (lost !== undefined) throw checkFailed(`${request.ifName} has lost its address ${lost}`);
   }
@@ -332,9 +349,9 @@ export class CniVerbs {
       throw new CniError(CniCode.invalidConfig, text);
     }
     const validIdents = new Set(
-      valid.map(({ containerID, ifname }) => attachmentIdent(config.name, containerID, ifname)),
+      valid.map(({ containerID, ifname }) => cniAttachmentId(config.name, containerID, ifname)),
     );
-    await this.#removeAllExcept(validIdents, networkPrefix(config.name), false);
+    await this.#removeAllExcept(validIdents, cniNetworkIdPrefix(config.name), false);
     return null;
   }
 
@@ -371,8 +388,8 @@ export class CniVerbs {
    */
   addressesOf(ident: string): readonly Ip[] {
     const { addresses, twins, families } = this.#deps;
-    const all = twins.complete(addresses?.runner.lookup(ident, null) ?? []);
-    return all.map(({ address }) => address).filter((ip) => families().includes(familyOf(ip)));
+    const all = twins.withDerived(addresses?.runner.lookup(ident, null) ?? []);
+    return all.map(({ address }) => address).filter((ip) => families().includes(ipFamily(ip)));
   }
 
   /** Returns the attachments that have an address but no interface on the bridge. */
@@ -402,7 +419,7 @@ export class CniVerbs {
     return null;
   }
 
-  #builtIn(): PodAddresses {
+  #builtIn(): PodAddressAllocator {
     const { addresses } = this.#deps;
     if (addresses !== null) return addresses;
     throw new CniError(

@@ -49,7 +49,7 @@ const MAX_WASTED_BYTES = 4096;
  * Copies a view if it would keep a much larger buffer alive, and otherwise returns it unchanged.
  * Use this for bytes that are stored long term.
  */
-export function compact(bytes: Uint8Array): Uint8Array {
+export function compactBytes(bytes: Uint8Array): Uint8Array {
   const wasted = bytes.buffer.byteLength - bytes.length;
   return wasted > bytes.length + MAX_WASTED_BYTES ? bytes.slice() : bytes;
 }

@@ -24,7 +24,7 @@ export interface Timeout {
 }
 
 /** Returns the earlier of two timeouts, or null if both are null. */
-export function earliest(a: Timeout | null, b: Timeout | null): Timeout | null {
+export function earliestTimeout(a: Timeout | null, b: Timeout | null): Timeout | null {
   if (a === null) return b;
   if (b === null) return a;
   return b.atMs < a.atMs ? b : a;

@@ -16,14 +16,14 @@ const MAX_LABEL_CHARS = 63;
  */
 const LABEL = /^[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?$/;
 
-export const ROOT = '.';
+export const ROOT_DOMAIN = '.';
 
 export function fullyQualified(name: string): string {
   return name.endsWith('.') ? name : `${name}.`;
 }
 
 /** Returns the lower-case, fully qualified form of a name, for comparisons. */
-export function canonical(name: string): string {
+export function canonicalName(name: string): string {
   return fullyQualified(name).toLowerCase();
 }
 
@@ -70,8 +70,8 @@ export const isHostLabel = (text: string): boolean =>
  * Returns whether `name` equals `domain` or is a subdomain of it. Both arguments must be in
  * canonical form.
  */
-export function isWithin(name: string, domain: string): boolean {
-  return domain === ROOT || name === domain || name.endsWith(`.${domain}`);
+export function isWithinDomain(name: string, domain: string): boolean {
+  return domain === ROOT_DOMAIN || name === domain || name.endsWith(`.${domain}`);
 }
 
 /**
@@ -79,11 +79,11 @@ export function isWithin(name: string, domain: string): boolean {
  * appended.
  */
 export function isSingleLabel(name: string): boolean {
-  return name !== ROOT && name.indexOf('.') === name.length - 1;
+  return name !== ROOT_DOMAIN && name.indexOf('.') === name.length - 1;
 }
 
 /** Returns the name without its first label. The parent of a single-label name is the root. */
-export function parentOf(name: string): string {
+export function parentDomain(name: string): string {
   const dot = name.indexOf('.');
-  return dot < 0 || dot === name.length - 1 ? ROOT : name.slice(dot + 1);
+  return dot < 0 || dot === name.length - 1 ? ROOT_DOMAIN : name.slice(dot + 1);
 }

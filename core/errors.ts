@@ -82,7 +82,7 @@ export function errorCode(error: unknown): string {
 const SHORTAGES: ReadonlySet<string> = new Set(['EMFILE', 'ENFILE', 'ENOMEM']);
 
 /** Returns whether an error was caused by this host running out of memory or file descriptors. */
-export const isShortage = (error: unknown): boolean => SHORTAGES.has(errorCode(error));
+export const isResourceExhaustion = (error: unknown): boolean => SHORTAGES.has(errorCode(error));
 
 /** Throws an error. Call this in branches that the type checker proves unreachable. */
 export function unreachable(value: never): never {

@@ -20,14 +20,14 @@ const isManagedLine = (line: string): boolean =>
 const HAS_SHORT_NAME = /\s[^\s.]+(\s|#|$)/;
 
 /** Returns the host names on one line of a hosts file. */
-export const namesIn = (line: string): string[] =>
+export const parseHostsLineNames = (line: string): string[] =>
   line.replace(/#.*/, '').trim().split(/\s+/).slice(1);
 
-export const hostLine = (address: string, name: string): string =>
+export const formatHostsLine = (address: string, name: string): string =>
   `${address}\t${name.replace(/\.$/, '')} ${MARKER}`;
 
 /** Returns all lines managed by Weave Net, including duplicates. */
-export const meshHosts = (text: string): string[] => text.split('\n').filter(isManagedLine);
+export const managedHostsLines = (text: string): string[] => text.split('\n').filter(isManagedLine);
 
 /**
  * Adds short aliases to the managed lines, such as `p2` for `p2.weave.local`. An alias is skipped
@@ -40,7 +40,9 @@ function withShortNames(
   others: readonly string[],
   hostName: string,
 ): string[] {
-  const taken = new Set(others.filter((line) => HAS_SHORT_NAME.test(line)).flatMap(namesIn));
+  const taken = new Set(
+    others.filter((line) => HAS_SHORT_NAME.test(line)).flatMap(parseHostsLineNames),
+  );
   taken.add(hostName.toLowerCase().split('.')[0] ?? '');
   return own.map((line) => {
     const short = /\t([^.]+)\./.exec(line)?.[1] ?? '';

@@ -10,10 +10,10 @@ const present = new WeakSet<object>();
 /**
  * Marks every list within a value so that it is serialised as `[]` rather than `null` when empty.
  */
-export function presentLists<T>(value: T): T {
+export function keepEmptyLists<T>(value: T): T {
   if (typeof value !== 'object' || value === null) return value;
   if (Array.isArray(value)) present.add(value);
-  for (const inner of Object.values(value)) presentLists(inner);
+  for (const inner of Object.values(value)) keepEmptyLists(inner);
   return value;
 }
 
@@ -21,13 +21,13 @@ export function presentLists<T>(value: T): T {
  * Creates an object that behaves like a Go map: its keys are sorted, and templates may access
  * missing keys.
  */
-export function mapOf<T>(entries: Readonly<Record<string, T>>): Readonly<Record<string, T>> {
+export function toGoMap<T>(entries: Readonly<Record<string, T>>): Readonly<Record<string, T>> {
   const map = Object.create(null) as Record<string, T>;
   for (const key of Object.keys(entries).sort()) map[key] = entries[key] as T;
   return map;
 }
 
-export function isMap(value: object): boolean {
+export function isGoMap(value: object): boolean {
   return Object.getPrototypeOf(value) === null;
 }
 

@@ -24,7 +24,7 @@ export class Health {
    *   Null or undefined clears the key.
    */
   set(key: string, warnings: string | readonly string[] | null | undefined): void {
-    const before = this.of(key);
+    const before = this.get(key);
     const now = typeof warnings === 'string' ? [warnings] : (warnings ?? []);
     const nowMs = this.#clock.nowMs();
     for (const text of now) if (!before.includes(text)) this.#log.warn(key, text, {}, nowMs);
@@ -34,7 +34,7 @@ export class Health {
     }
   }
 
-  of(key: string): readonly string[] {
+  get(key: string): readonly string[] {
     return this.#warnings.get(key) ?? [];
   }
 

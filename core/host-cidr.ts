@@ -1,14 +1,14 @@
 /** Parses, validates and compares the CIDR addresses that users assign to workloads and hosts. */
 import { RequestError } from './errors.js';
 import {
-  bitsOf,
+  addressBits,
   type Cidr,
   cidrContains,
+  cidrsOverlap,
   formatCidr,
   type Ip,
   isIpv6,
   networkOf,
-  overlaps,
   parseCidr,
   toIp,
 } from './ip.js';
@@ -29,7 +29,7 @@ const RESERVED: readonly (readonly [Cidr, string])[] = [
 const NON_UNICAST_RANGES = [MULTICAST_NETWORK, '240.0.0.0/4', 'ff00::/8'].map(parseCidr);
 
 /** Returns whether a network can contain unicast source addresses. */
-export const hasMachines = ({ address, prefixLength }: Cidr): boolean =>
+export const isUnicastNetwork = ({ address, prefixLength }: Cidr): boolean =>
   !NON_UNICAST_RANGES.some(
     (network) => prefixLength >= network.prefixLength && cidrContains(network, address),
   );
@@ -38,17 +38,19 @@ export const hasMachines = ({ address, prefixLength }: Cidr): boolean =>
  * Parses a unicast IP address. Returns null if the string is invalid, or is a multicast or reserved
  * address.
  */
-export function toMachineIp(text: string): Ip | null {
+export function toUnicastIp(text: string): Ip | null {
   const ip = toIp(text);
-  return ip !== null && hasMachines({ address: ip, prefixLength: bitsOf(ip) }) ? ip : null;
+  return ip !== null && isUnicastNetwork({ address: ip, prefixLength: addressBits(ip) })
+    ? ip
+    : null;
 }
 
 /**
  * Describes the reserved range that a network overlaps, or returns null if workloads can use the
  * whole network.
  */
-export function reservedPart(network: Cidr): string | null {
-  const [part, what] = RESERVED.find(([reserved]) => overlaps(reserved, network)) ?? [];
+export function describeReservedOverlap(network: Cidr): string | null {
+  const [part, what] = RESERVED.find(([reserved]) => cidrsOverlap(reserved, network)) ?? [];
   return part === undefined ? null : `${what} is in ${formatCidr(part)}`;
 }
 
@@ -91,7 +93,7 @@ function unusable(cidr: Cidr, what: string): RequestError {
 /**
  * Returns the distinct networks of the given addresses as strings, in order of first appearance.
  */
-export function networkTexts(cidrs: readonly Cidr[]): string[] {
+export function formatNetworks(cidrs: readonly Cidr[]): string[] {
   return [...new Set(cidrs.map((cidr) => formatCidr(networkOf(cidr))))];
 }
 

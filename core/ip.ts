@@ -38,9 +38,9 @@ const IPV4 = /^(?:(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)(?:\.(?!$)|$)){4}$/;
 const IPV6_GROUPS = 8;
 
 export const isIpv6 = (ip: Ip): boolean => ip.includes(':');
-export const familyOf = (ip: Ip): Family => (isIpv6(ip) ? 6 : 4);
+export const ipFamily = (ip: Ip): Family => (isIpv6(ip) ? 6 : 4);
 /** Returns the address length in bits: 32 for IPv4 or 128 for IPv6. */
-export const bitsOf = (ip: Ip): number => (isIpv6(ip) ? 128 : 32);
+export const addressBits = (ip: Ip): number => (isIpv6(ip) ? 128 : 32);
 
 /**
  * Parses an IP address.
@@ -88,7 +88,7 @@ export function parseCidr(text: string): Cidr {
   const [host = '', length = '', more] = text.split('/');
   const address = toIp(host);
   const prefixLength = /^\d{1,3}$/.test(length) ? Number(length) : Infinity;
-  if (address === null || more !== undefined || prefixLength > bitsOf(address)) {
+  if (address === null || more !== undefined || prefixLength > addressBits(address)) {
     throw new DecodeError('cidr-invalid', `invalid CIDR address: ${excerpt(text)}`);
   }
   return { address, prefixLength };
@@ -118,7 +118,7 @@ export function cidrContains(network: Cidr, address: Ip): boolean {
 }
 
 /** Returns whether two networks have any address in common. */
-export function overlaps(a: Cidr, b: Cidr): boolean {
+export function cidrsOverlap(a: Cidr, b: Cidr): boolean {
   const [wide, narrow] = a.prefixLength <= b.prefixLength ? [a, b] : [b, a];
   return cidrContains(wide, narrow.address);
 }
@@ -127,10 +127,10 @@ export function overlaps(a: Cidr, b: Cidr): boolean {
  * Returns the first and last address of a network as integers. Values from different address
  * families are not comparable.
  */
-export function spanOf(network: Cidr): readonly [first: bigint, last: bigint] {
+export function cidrBounds(network: Cidr): readonly [first: bigint, last: bigint] {
   const { address, prefixLength } = networkOf(network);
   const first = ipBytes(address).reduce((sum, byte) => (sum << 8n) | BigInt(byte), 0n);
-  return [first, first + (1n << BigInt(bitsOf(address) - prefixLength)) - 1n];
+  return [first, first + (1n << BigInt(addressBits(address) - prefixLength)) - 1n];
 }
 
 /** Returns whether an address is link-local (169.254.0.0/16 or fe80::/10). */
@@ -167,7 +167,7 @@ export function parseEndpoint(text: string): Endpoint | null {
  * Returns the IP address of an endpoint such as `192.0.2.1:6783`, or null if the endpoint is
  * invalid.
  */
-export const ipOf = (endpoint: string): Ip | null => parseEndpoint(endpoint)?.ip ?? null;
+export const endpointIp = (endpoint: string): Ip | null => parseEndpoint(endpoint)?.ip ?? null;
 
 /** Returns the byte of the netmask at the given index. */
 function mask(prefixLength: number, index: number): number {

@@ -7,7 +7,7 @@
 export const MAX_LANES = 3;
 export const DEFAULT_CONNECTION_LIMIT = 200;
 /** Largest network, in hosts, that forms a full mesh by default. */
-export const DEFAULT_EAGER = 50;
+export const DEFAULT_FULL_MESH_LIMIT = 50;
 /** Maximum size of a control frame, encrypted or not, excluding its length field. */
 export const MAX_CONTROL_FRAME_BYTES = 10 * 1024 * 1024;
 /** Maximum UDP payload size over IPv4. */

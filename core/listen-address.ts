@@ -1,5 +1,5 @@
 /** Parses the listen addresses in options such as `--http-addr`. */
-import { toMachineIp } from './host-cidr.js';
+import { toUnicastIp } from './host-cidr.js';
 
 /** Maximum path length in `sockaddr_un`, excluding the terminating NUL. */
 const MAX_SOCKET_PATH_BYTES = 107;
@@ -10,7 +10,7 @@ export type ListenAddress =
   | { readonly kind: 'unix'; readonly path: string };
 
 /** Returns a readable explanation for a bind error code such as EADDRINUSE. */
-export function whyTaken(code: string): string {
+export function describeBindError(code: string): string {
   const causes: Readonly<Record<string, string>> = {
     EADDRINUSE: 'another program uses this address',
     EADDRNOTAVAIL: 'this host has no such address',
@@ -37,7 +37,7 @@ export function parseListenAddress(value: string): ListenAddress | null | undefi
   const port = Number(match[3]);
   const host = match[1] ?? match[2] ?? '';
   const isAddress = match[1] !== undefined || /^[\d.]+$/.test(host);
-  if (port > 65535 || (isAddress && toMachineIp(host) === null)) return undefined;
+  if (port > 65535 || (isAddress && toUnicastIp(host) === null)) return undefined;
   return { kind: 'tcp', host: host === '' ? null : host, port };
 }
 

@@ -2,7 +2,7 @@
 import { Gauge, type MetricType, Registry } from 'prom-client';
 
 /** One metric sample. Histograms use the suffix for `_bucket`, `_sum` and `_count`. */
-export type Sample = readonly [
+export type MetricSample = readonly [
   labels: Readonly<Record<string, string>>,
   value: number,
   suffix?: string | undefined,
@@ -14,7 +14,7 @@ export type MetricFamily<Input> = readonly [
   name: string,
   help: string,
   /** Returns the samples, a single unlabelled value, or null or undefined to omit the metric. */
-  read: (input: Input) => readonly Sample[] | number | boolean | null | undefined,
+  read: (input: Input) => readonly MetricSample[] | number | boolean | null | undefined,
 ];
 
 type Reader<Input> = MetricFamily<Input>[3];
@@ -40,7 +40,7 @@ class ReadMetric extends Gauge {
 
   constructor(
     [kind, name, help]: readonly [string, string, string, unknown],
-    samples: readonly Sample[],
+    samples: readonly MetricSample[],
     registry: Registry,
   ) {
     super({ name, help, registers: [registry] });
@@ -61,7 +61,7 @@ class ReadMetric extends Gauge {
  * Renders metrics in the Prometheus text format. Samples with identical labels are summed, and
  * metrics without samples are omitted.
  */
-export async function metricsText<Input>(
+export async function renderMetrics<Input>(
   families: readonly MetricFamily<Input>[],
   input: Input,
 ): Promise<string> {
@@ -74,8 +74,8 @@ export async function metricsText<Input>(
   return await registry.metrics();
 }
 
-function addUp(samples: readonly Sample[]): Sample[] {
-  const series = new Map<string, Sample>();
+function addUp(samples: readonly MetricSample[]): MetricSample[] {
+  const series = new Map<string, MetricSample>();
   for (const [labels, value, suffix] of samples) {
     const key = JSON.stringify([labels, suffix]);
     series.set(key, [labels, (series.get(key)?.[1] ?? 0) + value, suffix]);
@@ -84,10 +84,10 @@ function addUp(samples: readonly Sample[]): Sample[] {
 }
 
 /** Returns one sample per entry of `values`, using the entry's key as the label value. */
-export function each(
+export function samplesByLabel(
   label: string,
   values: Readonly<Record<string, number>> | null | undefined,
-): readonly Sample[] {
+): readonly MetricSample[] {
   return Object.entries(values ?? {}).map(([key, value]) => [{ [label]: key }, value]);
 }
 
@@ -99,9 +99,9 @@ export function histogram(
   bounds: readonly number[],
   counts: readonly number[],
   sum: number,
-): readonly Sample[] {
+): readonly MetricSample[] {
   let below = 0;
-  const buckets = counts.map((count, i): Sample => {
+  const buckets = counts.map((count, i): MetricSample => {
     below += count;
     return [{ le: String(bounds[i] ?? '+Inf') }, below, '_bucket'];
   });

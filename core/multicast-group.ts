@@ -10,7 +10,7 @@ declare const groupBrand: unique symbol;
 /**
  * A multicast group address, stored as a string of 4 or 16 characters with one character per byte.
  */
-export type Group = string & { readonly [groupBrand]: true };
+export type MulticastGroup = string & { readonly [groupBrand]: true };
 
 export type IpFamily = 4 | 6;
 
@@ -26,7 +26,7 @@ export type GroupMessage =
   | { readonly type: 'missed' };
 
 export interface GroupReport {
-  readonly group: Group;
+  readonly group: MulticastGroup;
   /**
    * Whether the report is a leave. The sender may still be a member, because leaving a single
    * source is reported the same way.
@@ -35,10 +35,10 @@ export interface GroupReport {
 }
 
 /** An IGMP or MLD query for workloads on this host's bridge. */
-export interface GroupQuestion {
+export interface GroupQuery {
   readonly family: IpFamily;
   /** The group to query, or null for a general query. */
-  readonly group: Group | null;
+  readonly group: MulticastGroup | null;
   /** The destination MAC address, or null to query all workloads on the bridge. */
   readonly to: Mac | null;
   /** The maximum response time advertised in the query. */
@@ -53,20 +53,20 @@ const IPV4_GROUPS = 0x0100_5e00_0000;
 /** MAC prefix for IPv6 multicast: 33:33 followed by the low 32 bits of the group address. */
 const IPV6_GROUPS = 0x3333_0000_0000;
 
-export function readGroup(buffer: Uint8Array, at: number, family: IpFamily): Group {
+export function readGroup(buffer: Uint8Array, at: number, family: IpFamily): MulticastGroup {
   const bytes = buffer.subarray(at, at + (family === 4 ? 4 : 16));
-  return String.fromCharCode(...bytes) as Group;
+  return String.fromCharCode(...bytes) as MulticastGroup;
 }
 
-export const groupBytes = (group: Group): Uint8Array =>
+export const groupBytes = (group: MulticastGroup): Uint8Array =>
   Uint8Array.from(group, (char) => char.charCodeAt(0));
 
-export const familyOf = (group: Group): IpFamily => (group.length === 4 ? 4 : 6);
+export const groupFamily = (group: MulticastGroup): IpFamily => (group.length === 4 ? 4 : 6);
 
 /** Returns the destination MAC address for a multicast group. */
-export function groupMac(group: Group): Mac {
+export function groupMac(group: MulticastGroup): Mac {
   const last = [...groupBytes(group).subarray(-4)].reduce((sum, byte) => sum * 256 + byte, 0);
-  return (familyOf(group) === 4 ? IPV4_GROUPS + (last % 2 ** 23) : IPV6_GROUPS + last) as Mac;
+  return (groupFamily(group) === 4 ? IPV4_GROUPS + (last % 2 ** 23) : IPV6_GROUPS + last) as Mac;
 }
 
 /**
@@ -75,13 +75,13 @@ export function groupMac(group: Group): Mac {
  * sending a report.
  * @param at Offset of the group address in the buffer.
  */
-export function isFiltered(buffer: Uint8Array, at: number, family: IpFamily): boolean {
+export function isSnoopedGroup(buffer: Uint8Array, at: number, family: IpFamily): boolean {
   const first = buffer[at] as number;
   if (family === 6) return first === 0xff && ((buffer[at + 1] as number) & 0xf) > 2;
   const isLinkLocal = first === 224 && buffer[at + 1] === 0 && buffer[at + 2] === 0;
   return (first & 0xf0) === 224 && !isLinkLocal;
 }
 
-export function formatGroup(group: Group): string {
+export function formatGroup(group: MulticastGroup): string {
   return ipFromBytes(groupBytes(group));
 }

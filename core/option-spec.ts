@@ -3,7 +3,7 @@
 import { z } from 'zod';
 import type { ConfigError } from './errors.js';
 import { errorText } from './errors.js';
-import { hasMachines } from './host-cidr.js';
+import { isUnicastNetwork } from './host-cidr.js';
 import { type Cidr, networkOf, parseCidr } from './ip.js';
 import { isSocketPath, parseListenAddress } from './listen-address.js';
 
@@ -19,12 +19,12 @@ export interface OptionSpec<Schema extends z.ZodType = z.ZodType> {
    * The description for `--help`, the manual and the man page. It is in lower case and has no full
    * stop.
    */
-  readonly meaning: string;
+  readonly description: string;
   /** The environment variable that sets the option. An empty value is treated as unset. */
   readonly env?: string;
 }
 
-export const value = <Schema extends z.ZodType>(
+export const valueOption = <Schema extends z.ZodType>(
   schema: Schema,
   meaning: string,
   fallback = '',
@@ -33,16 +33,16 @@ export const value = <Schema extends z.ZodType>(
   schema,
   switch: false,
   default: fallback,
-  meaning,
+  description: meaning,
   ...(env === undefined ? {} : { env }),
 });
-export const flag = (meaning: string, env?: string) => ({
-  ...value(onOff, meaning, 'false', env),
+export const flagOption = (meaning: string, env?: string) => ({
+  ...valueOption(onOff, meaning, 'false', env),
   switch: true,
 });
 
 /** The parsed values of a group of options. */
-export type ValuesOf<Group extends Readonly<Record<string, OptionSpec>>> = {
+export type ParsedOptions<Group extends Readonly<Record<string, OptionSpec>>> = {
   readonly [Name in keyof Group]: z.output<Group[Name]['schema']>;
 };
 
@@ -53,14 +53,14 @@ export type ValuesOf<Group extends Readonly<Record<string, OptionSpec>>> = {
 export function optionHelp(name: string, spec: OptionSpec): readonly [string, string] {
   const typed = `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`;
   const fallback = spec.switch || spec.default === '' ? '' : ` (default: ${spec.default})`;
-  return [typed, `${spec.meaning}${fallback}${spec.env === undefined ? '' : ` [${spec.env}]`}`];
+  return [typed, `${spec.description}${fallback}${spec.env === undefined ? '' : ` [${spec.env}]`}`];
 }
 
 /**
  * Creates an option schema from a parser. If `parse` throws or returns undefined, the error message
  * quotes `expected`.
  */
-export function text<T>(expected: string, parse: (value: string) => T | undefined) {
+export function parsedString<T>(expected: string, parse: (value: string) => T | undefined) {
   return z.string().transform((value, context): T => {
     let parsed: T | undefined;
     try {
@@ -75,7 +75,7 @@ export function text<T>(expected: string, parse: (value: string) => T | undefine
 }
 
 /** Creates an option schema from a parser that throws errors with user-facing messages. */
-export function checked<T>(parse: (value: string) => T) {
+export function checkedString<T>(parse: (value: string) => T) {
   return z.string().transform((value, context): T => {
     try {
       return parse(value);
@@ -87,29 +87,31 @@ export function checked<T>(parse: (value: string) => T) {
   });
 }
 
-export const integer = (min: number, max: number, orZero = false) =>
-  text(`${orZero ? '0 or ' : ''}a number from ${min} to ${max}`, (value) => {
+export const integerInRange = (min: number, max: number, orZero = false) =>
+  parsedString(`${orZero ? '0 or ' : ''}a number from ${min} to ${max}`, (value) => {
     if (!/^\d{1,9}$/.test(value)) return undefined;
     const number = Number(value);
     return (orZero && number === 0) || (number >= min && number <= max) ? number : undefined;
   });
 
-const onOff = text('true or false', (value) => {
+const onOff = parsedString('true or false', (value) => {
   if (/^(1|t|true)$/i.test(value)) return true;
   return /^(0|f|false)$/i.test(value) ? false : undefined;
 });
 
-export const anything = text('text', (value) => value);
+export const anyString = parsedString('text', (value) => value);
 const isPath = (value: string): boolean =>
   !value.includes('\0') && Buffer.byteLength(value) <= MAX_PATH_BYTES;
-export const path = text('a path of at most 4095 bytes', (value) =>
+export const filePath = parsedString('a path of at most 4095 bytes', (value) =>
   value && isPath(value) ? value : undefined,
 );
 
 export const oneOf = <const T extends readonly string[]>(values: T) =>
-  text<T[number]>(`one of ${values.join(', ')}`, (value) => values.find((v) => v === value));
+  parsedString<T[number]>(`one of ${values.join(', ')}`, (value) =>
+    values.find((v) => v === value),
+  );
 
-export const listenAddress = text(
+export const listenAddress = parsedString(
   'host:port, :port, an absolute path or an empty value',
   parseListenAddress,
 );
@@ -119,17 +121,17 @@ export const listenAddress = text(
  * throws if it is invalid.
  */
 export const listOf = <T>(expected: string, parse: (item: string) => T | undefined) =>
-  text<readonly T[]>(`${expected} separated by commas`, (value) => {
+  parsedString<readonly T[]>(`${expected} separated by commas`, (value) => {
     const items = value.split(',').map((item) => item.trim());
     const parsed = items.filter((item) => item !== '').map(parse);
     return parsed.includes(undefined) ? undefined : (parsed as T[]);
   });
 
-export const absolutePath = text('an absolute path or an empty value', (value) =>
+export const absolutePath = parsedString('an absolute path or an empty value', (value) =>
   value === '' || (value.startsWith('/') && isPath(value)) ? value : undefined,
 );
 
-export const socketPath = text(
+export const socketPath = parsedString(
   'the absolute path of a socket, at most 107 bytes long, or an empty value',
   (value) => (value === '' || isSocketPath(value) ? value : undefined),
 );
@@ -140,7 +142,7 @@ export const socketPath = text(
  */
 export function parseSourceNetwork(text: string): Cidr | undefined {
   const cidr = parseCidr(text);
-  return hasMachines(cidr) ? networkOf(cidr) : undefined;
+  return isUnicastNetwork(cidr) ? networkOf(cidr) : undefined;
 }
 
 /** The value of an option, and where it was set. */

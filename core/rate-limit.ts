@@ -34,7 +34,7 @@ export class TokenBucket {
   }
 
   /** Returns one token to the bucket. */
-  giveBack(): void {
+  refund(): void {
     this.#tokens = Math.min(this.#options.capacity, this.#tokens + 1);
   }
 

@@ -23,8 +23,8 @@ export class RateLimitedLog {
   /** Rate limit state by message kind. BOUNDED by MAX_KINDS. */
   readonly #kinds = new Map<string, Kind>();
 
-  constructor(modules: { readonly log: Logger }) {
-    this.#log = modules.log;
+  constructor(deps: { readonly log: Logger }) {
+    this.#log = deps.log;
   }
 
   /**

@@ -64,13 +64,13 @@ export class SocketAddress implements Endpoint {
 }
 
 /** The underlay path to a neighbour: a remote endpoint and an optional source address. */
-export interface Way {
+export interface UnderlayPath {
   readonly remote: SocketAddress;
   /** The source address, in the same family as `remote`, or null to let the kernel choose. */
   readonly source: SocketAddress | null;
 }
 
 /** Creates an underlay path from the local address `from` to a remote endpoint. */
-export function wayTo(remote: Endpoint, from: Ip): Way {
+export function createUnderlayPath(remote: Endpoint, from: Ip): UnderlayPath {
   return { remote: SocketAddress.of(remote), source: SocketAddress.of({ ip: from, port: 0 }) };
 }

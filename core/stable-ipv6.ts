@@ -16,13 +16,13 @@ const GLOBAL = '00';
  */
 const UNSTABLE_FLAGS = 0x01 | 0x10 | 0x08 | 0x20 | 0x40;
 
-export interface OwnAddress {
+export interface LocalIpv6Address {
   readonly ip: Ip;
   readonly device: string;
 }
 
 /** Returns the stable global addresses listed in the content of `/proc/net/if_inet6`. */
-export function stableIpv6Addresses(text: string): OwnAddress[] {
+export function stableIpv6Addresses(text: string): LocalIpv6Address[] {
   return text.split('\n').flatMap((line) => {
     const [address = '', , , scope, flags = '', device = ''] = line.trim().split(/\s+/);
     const isStable = scope === GLOBAL && (Number.parseInt(flags, 16) & UNSTABLE_FLAGS) === 0;

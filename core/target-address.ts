@@ -3,11 +3,11 @@
  * follows. Source: docs/reference/wire-protocol.md 8.1.
  */
 import { RequestError } from './errors.js';
-import { toMachineIp } from './host-cidr.js';
+import { toUnicastIp } from './host-cidr.js';
 import { formatEndpoint, type Ip, isIpv6, isLinkLocal, toIp } from './ip.js';
 
 /** A target whose host name has not been resolved yet. */
-export interface TargetText {
+export interface ParsedTarget {
   /**
    * The address as the user entered it, with IPv6 addresses normalised to `2001:db8::7` or
    * `[2001:db8::7]:6783`. It is the key for the target table and for `weave forget`.
@@ -37,7 +37,7 @@ const ZONED = /^\[?fe[89ab][0-9a-f]:[^%]*%/i;
  * Parses a peer address without resolving its host name.
  * @throws {RequestError} `target-invalid`, with a message that describes the expected format.
  */
-export function parseTargetAddress(text: string): TargetText {
+export function parseTargetAddress(text: string): ParsedTarget {
   const fail = (what: string): RequestError =>
     new RequestError(
       'target-invalid',
@@ -55,7 +55,7 @@ export function parseTargetAddress(text: string): TargetText {
   if (before !== undefined)
     throw fail(`: write [${before}]:${after}, or [${text}] for that address`);
   const outOfRange = port !== null && /^\d+$/.test(port) && Number(port) > 65535;
-  if (ip !== null && (toMachineIp(ip) === null || UNSPECIFIED.includes(ip))) {
+  if (ip !== null && (toUnicastIp(ip) === null || UNSPECIFIED.includes(ip))) {
     throw fail(': this is not a valid unicast address');
   }
   // Brackets are allowed only around IPv6 addresses.
@@ -86,7 +86,7 @@ export function targetKey(text: string): string {
 const isName = (text: string): boolean => !/^[\d.]+$/.test(text) && HOST_NAME.test(text);
 
 /** Returns the host name or IP address of a target, without its port and brackets. */
-export function hostOf(text: string): string {
+export function targetHost(text: string): string {
   try {
     return parseTargetAddress(text).host;
   } catch {
@@ -95,7 +95,7 @@ export function hostOf(text: string): string {
 }
 
 /** Returns a target's port, or null if the port is missing or not numeric. */
-export function portOf(text: string): number | null {
+export function targetPort(text: string): number | null {
   const [, port] = /:(\d+)$/.exec(toIp(text) === null ? text : '') ?? [];
   return port === undefined ? null : Number(port);
 }
@@ -104,7 +104,7 @@ export function portOf(text: string): number | null {
  * Returns a target's numeric port, or `fallback` if it has none.
  * @throws {RequestError} `target-invalid` if the port is a service name.
  */
-export function portNumber({ text, port }: TargetText, fallback: number): number {
+export function portNumber({ text, port }: ParsedTarget, fallback: number): number {
   if (port === null || /^\d+$/.test(port)) return Number(port ?? fallback);
   throw new RequestError(
     'target-invalid',

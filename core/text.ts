@@ -7,7 +7,7 @@
  * Truncates a string to `maxLength` UTF-16 code units. The result is a copy, because a plain
  * `slice` would keep the whole original string in memory.
  */
-export function clip(text: string, maxLength: number): string {
+export function truncateText(text: string, maxLength: number): string {
   if (text.length <= maxLength) return text;
   // Avoid Buffer here, because the dashboard also runs this code in the browser.
   return text.slice(0, maxLength).split('').join('');
@@ -18,7 +18,7 @@ const MAX_EXCERPT_LENGTH = 100;
 
 /** Truncates untrusted text for quoting in an error message. */
 export function excerpt(text: string): string {
-  return clip(text, MAX_EXCERPT_LENGTH);
+  return truncateText(text, MAX_EXCERPT_LENGTH);
 }
 
 /**
@@ -30,7 +30,7 @@ const UNPRINTABLE = /[\p{Cc}\u2028\u2029\u200e\u200f\u202a-\u202e\u2066-\u2069]/
 const PLAIN = /^[ -~]*$/;
 
 /** Replaces unprintable characters with escape sequences such as `\u001b`. */
-export function printable(text: string): string {
+export function escapeUnprintable(text: string): string {
   // Fast path for plain ASCII. Large reports contain millions of such strings.
   if (PLAIN.test(text)) return text;
   return text.replace(

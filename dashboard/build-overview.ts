@@ -1,7 +1,12 @@
 /** Builds the dashboard's overview from the router's report. The types are in api/overview.ts. */
 
-import { aboutMulticast } from '../api/findings.js';
-import { compareNames, isPlain, type JudgedHost, judgeHosts } from '../api/host-health.js';
+import { multicastFindings } from '../api/findings.js';
+import {
+  assessHostHealth,
+  compareNames,
+  type HostHealth,
+  isUnencryptedConnection,
+} from '../api/host-health.js';
 import {
   LinkState,
   MAX_LINKS,
@@ -15,8 +20,8 @@ import type { Report, ReportPeer } from '../api/report.js';
 import { type AttachmentView, EXPOSED_TARGET, HOST_IDENT } from '../api/workloads.js';
 import { HOST_PORT_PREFIX } from '../host/linux/interface-names.js';
 import { multicastRows } from '../multicast/index.js';
-import { DROP_TEXTS, PORT_DROP_TEXTS } from './drop-texts.js';
-import { findProblems, summarize } from './find-problems.js';
+import { DROP_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-texts.js';
+import { findProblems, summarizeHealth } from './find-problems.js';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;
@@ -28,11 +33,11 @@ const MAX_REMOVED = 20;
 export function buildOverview(
   report: Report,
   attachments: readonly AttachmentView[],
-  notReady: string | null,
+  notReadyReason: string | null,
   events: Overview['events'] = [],
 ): Overview {
   const own = report.WeaveNet;
-  const classified = judgeHosts(report);
+  const classified = assessHostHealth(report);
   const indexOf = new Map(classified.map(({ name }, index) => [name, index]));
   const { links, counts } = linksOf(report.Router.Peers ?? [], indexOf);
   const workloads = workloadsOf(report, attachments, indexOf);
@@ -40,7 +45,7 @@ export function buildOverview(
   const warnings = warningsOf(report);
   return {
     version: report.Version,
-    summary: summarize(classified, links, notReady, warnings.length),
+    summary: summarizeHealth(classified, links, notReadyReason, warnings.length),
     problems: findProblems(classified, links, warnings),
     hosts: hostsOf(report, classified, counts, attachments),
     links,
@@ -63,39 +68,39 @@ export function buildOverview(
  * The subset of the overview that the event log and the history need. It omits the links, which are
  * expensive to compute in a large network.
  */
-export interface Glimpse extends Pick<Overview, 'version' | 'hosts' | 'removed'> {
+export interface NetworkSnapshot extends Pick<Overview, 'version' | 'hosts' | 'removed'> {
   /** The warnings of the local host. */
   readonly warnings: readonly string[];
   /** Peer names of the hosts that are relayed because a direct connection failed. */
-  readonly detours: ReadonlySet<string | null>;
+  readonly relayedPeers: ReadonlySet<string | null>;
   /** An identifier that changes when the password changes. It is empty if there is no password. */
   readonly passwordId: string;
 }
 
-export function glimpseOf(report: Report, passwordId = ''): Glimpse {
-  const classified = judgeHosts(report);
+export function buildNetworkSnapshot(report: Report, passwordId = ''): NetworkSnapshot {
+  const classified = assessHostHealth(report);
   const failed = classified.filter(
     ({ state, connection }) => state === 'relayed' && connection !== null,
   );
-  const behindNat = (report.WeaveNet?.Detours ?? []).map(({ Peer }) => Peer);
+  const behindNat = (report.WeaveNet?.RelayedPeers ?? []).map(({ Peer }) => Peer);
   return {
     version: report.Version,
     hosts: hostsOf(report, classified, [], []),
     removed: removedHosts(report),
     warnings: warningsOf(report),
-    detours: new Set([...failed.map(({ name }) => name), ...behindNat]),
+    relayedPeers: new Set([...failed.map(({ name }) => name), ...behindNat]),
     passwordId,
   };
 }
 
 const warningsOf = (report: Report): readonly string[] => [
   ...(report.WeaveNet?.Warnings ?? []),
-  ...aboutMulticast(report).map(({ about, text, fix }) => `${about} ${text}; ${fix}`),
+  ...multicastFindings(report).map(({ about, text, fix }) => `${about} ${text}; ${fix}`),
 ];
 
 function hostsOf(
   report: Report,
-  classified: readonly JudgedHost[],
+  classified: readonly HostHealth[],
   linkCounts: readonly number[],
   attachments: readonly AttachmentView[],
 ): OverviewHost[] {
@@ -167,7 +172,7 @@ function pathOf(
   return {
     underlay,
     overlay: Overlay,
-    encrypted: !isPlain(Attrs, router.Encryption),
+    encrypted: !isUnencryptedConnection(Attrs, router.Encryption),
     mtu: typeof mtu === 'number' ? mtu : null,
     milliseconds: RoundTrip?.Milliseconds ?? null,
     lossPercent: RoundTrip?.LossPercent ?? null,
@@ -267,15 +272,15 @@ const portOwner = (port: string): string =>
  */
 function dropsOf({ WeaveNet: own }: Report): OverviewDrop[] {
   const byPlane = Object.entries(own?.DataPlane?.Drops ?? {}).map(([reason, count]) => {
-    const [text, isNormal] = DROP_TEXTS[reason] ?? [reason, false];
+    const [text, isNormal] = DROP_DESCRIPTIONS[reason] ?? [reason, false];
     return { text, count, isNormal };
   });
   const byPort = (own?.Ports?.Dropped ?? []).map(({ Port, Reason, Frames: count }) => ({
-    text: `frames from ${portOwner(Port)} ${PORT_DROP_TEXTS[Reason]}`,
+    text: `frames from ${portOwner(Port)} ${PORT_DROP_DESCRIPTIONS[Reason]}`,
     count,
     isNormal: false,
   }));
-  const byRule = (own?.Rules?.Refused ?? []).map(({ Text, Packets: count }) => {
+  const byRule = (own?.Rules?.Denied ?? []).map(({ Text, Packets: count }) => {
     return { text: `denied by allow rules: ${Text}`, count, isNormal: false };
   });
   return [...byPlane, ...byPort, ...byRule]

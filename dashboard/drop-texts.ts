@@ -4,7 +4,7 @@
 
 type DropText = readonly [text: string, isNormal: boolean];
 
-export const DROP_TEXTS: Readonly<Record<string, DropText>> = {
+export const DROP_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
   'frame-too-short': ['frames without a complete Ethernet header', false],
   'frame-too-long': ['frames longer than 65,535 bytes', false],
   'spanning-tree': ['spanning-tree frames, which are never forwarded', true],
@@ -53,7 +53,7 @@ export const DROP_TEXTS: Readonly<Record<string, DropText>> = {
   looping: ['looped frames that were already received on another link', true],
 };
 
-export const PORT_DROP_TEXTS = {
+export const PORT_DROP_DESCRIPTIONS = {
   'unknown-source': 'with a spoofed source address',
   'rate-limit': 'that exceeded the rate limit for broadcasts or new addresses',
   'multicast-limit': 'that exceeded the multicast rate limit',

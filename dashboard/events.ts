@@ -8,8 +8,8 @@
 import type { HostState } from '../api/host-health.js';
 import type { NetworkEvent, OverviewHost } from '../api/overview.js';
 import { MAX_PEERS } from '../core/limits.js';
-import { hostOf } from '../core/target-address.js';
-import type { Glimpse } from './build-overview.js';
+import { targetHost } from '../core/target-address.js';
+import type { NetworkSnapshot } from './build-overview.js';
 
 const MAX_EVENTS = 50;
 /** How long a host must be absent before it is logged as having left. A restart takes less time. */
@@ -22,7 +22,7 @@ const RELAYED = 'is relayed through other hosts';
 const ABSENT: readonly HostState[] = ['connecting', 'stopped', 'unreachable'];
 
 /** The part of the event log that is persisted across restarts. */
-export interface EventRecord {
+export interface StoredEventLog {
   /** The events, newest first. */
   readonly events: readonly NetworkEvent[];
   /** The nicknames of the known hosts, by peer name. */
@@ -48,7 +48,7 @@ interface KnownHost {
 
 type Add = (level: NetworkEvent['level'], host: string, text: string) => void;
 
-export class Events {
+export class NetworkEventLog {
   #list: readonly NetworkEvent[];
   /** The known hosts, by peer name. BOUNDED by the number of hosts in the network. */
   readonly #hosts = new Map<string, KnownHost>();
@@ -64,7 +64,7 @@ export class Events {
   /** The time at which each warning was last seen. BOUNDED by the number of distinct warnings. */
   readonly #warnings = new Map<string, number>();
 
-  constructor({ events, hosts, version, passwordId }: EventRecord, nowMs: number) {
+  constructor({ events, hosts, version, passwordId }: StoredEventLog, nowMs: number) {
     this.#list = events;
     this.#previousVersion = version;
     this.#passwordId = passwordId;
@@ -79,7 +79,7 @@ export class Events {
     return this.#list;
   }
 
-  get record(): EventRecord {
+  get record(): StoredEventLog {
     const hosts = [...this.#hosts].map(([name, { nickname }]) => [name, nickname]);
     return {
       events: this.#list,
@@ -101,7 +101,7 @@ export class Events {
    * Compares a snapshot with the previous one and returns the new events, oldest first. Call it
    * every few seconds.
    */
-  look(now: Glimpse, nowMs: number, wallMs: number): readonly NetworkEvent[] {
+  update(now: NetworkSnapshot, nowMs: number, wallMs: number): readonly NetworkEvent[] {
     const found: NetworkEvent[] = [];
     const add: Add = (level, host, text) =>
       found.push({ atSeconds: Math.floor(wallMs / 1000), level, host, text });
@@ -120,7 +120,7 @@ export class Events {
       if (name === null) continue;
       const hasJoined = !ABSENT.includes(state) || this.#departed.has(name);
       if (!hasJoined && !this.#hosts.has(name)) continue;
-      this.#hosts.set(name, this.#compare(host, now.detours.has(name), nowMs, add));
+      this.#hosts.set(name, this.#compare(host, now.relayedPeers.has(name), nowMs, add));
     }
     this.#departed.clear();
     for (const [name, { seenMs, nickname }] of this.#hosts) {
@@ -141,7 +141,7 @@ export class Events {
     const underlay = path?.underlay ?? null;
     const before = known?.underlay ?? null;
     if (underlay !== null && before !== null && underlay !== before) {
-      const [now, then] = [underlay, before].map(hostOf);
+      const [now, then] = [underlay, before].map(targetHost);
       if (now !== then) add('ok', nickname, `changed its address from ${then} to ${now}`);
     }
     const version = host.version ?? known?.version ?? null;
@@ -177,7 +177,7 @@ export class Events {
     return (last?.level ?? 'ok') === level && last?.text !== STOPPED;
   }
 
-  #findRemoved({ removed }: Glimpse, add: Add): void {
+  #findRemoved({ removed }: NetworkSnapshot, add: Add): void {
     const news = removed.filter((text) => this.#removed?.includes(text) === false);
     this.#removed = removed;
     for (const text of news) {
@@ -189,7 +189,7 @@ export class Events {
   /**
    * Logs new local warnings. Numbers in a warning are ignored, because they change between polls.
    */
-  #findWarnings({ warnings }: Glimpse, nowMs: number, add: (text: string) => void): void {
+  #findWarnings({ warnings }: NetworkSnapshot, nowMs: number, add: (text: string) => void): void {
     for (const text of warnings) {
       const key = text.replaceAll(/\d+/g, '#');
       if (!this.#warnings.has(key)) add(text);

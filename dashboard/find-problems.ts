@@ -1,5 +1,5 @@
 /** Summarises the health of the network and lists its problems. */
-import { type JudgedHost, LEVELS, type Level } from '../api/host-health.js';
+import { HEALTH_LEVELS, type HealthLevel, type HostHealth } from '../api/host-health.js';
 import { LinkState, type Overview, type OverviewProblem } from '../api/overview.js';
 
 /**
@@ -14,12 +14,17 @@ const MAX_PROBLEMS = 20;
  * @param warnings The local warnings, each of which includes its own fix.
  */
 export function findProblems(
-  hosts: readonly JudgedHost[],
+  hosts: readonly HostHealth[],
   links: readonly number[],
   warnings: readonly string[],
 ): OverviewProblem[] {
   const problems = new Map<string, OverviewProblem & { readonly hosts: number[] }>();
-  const add = (level: Level, host: readonly number[], text: string, fix: string | null): void => {
+  const add = (
+    level: HealthLevel,
+    host: readonly number[],
+    text: string,
+    fix: string | null,
+  ): void => {
     const known = problems.get(text);
     if (known === undefined) problems.set(text, { level, hosts: [...host], text, fix });
     else known.hosts.push(...host);
@@ -33,7 +38,7 @@ export function findProblems(
   }
   for (const text of warnings) add('warning', [0], text, null);
   return [...problems.values()]
-    .sort((a, b) => LEVELS.indexOf(b.level) - LEVELS.indexOf(a.level))
+    .sort((a, b) => HEALTH_LEVELS.indexOf(b.level) - HEALTH_LEVELS.indexOf(a.level))
     .slice(0, MAX_PROBLEMS);
 }
 
@@ -42,32 +47,33 @@ export function findProblems(
  * @param notReady The reason why this host cannot carry traffic, or null if it is ready.
  * @param warnings The number of local warnings.
  */
-export function summarize(
-  hosts: readonly JudgedHost[],
+export function summarizeHealth(
+  hosts: readonly HostHealth[],
   links: readonly number[],
-  notReady: string | null,
+  notReadyReason: string | null,
   warnings: number,
 ): Overview['summary'] {
-  const network = summarizeNetwork(hosts, links, notReady);
+  const network = summarizeNetwork(hosts, links, notReadyReason);
   if (warnings === 0 || network.level !== 'ok') return network;
   const count = warnings === 1 ? '1 warning' : `${warnings} warnings`;
   return { level: 'warning', text: `${network.text}; ${count}` };
 }
 
 function summarizeNetwork(
-  hosts: readonly JudgedHost[],
+  hosts: readonly HostHealth[],
   links: readonly number[],
-  notReady: string | null,
+  notReadyReason: string | null,
 ): Overview['summary'] {
   const others = hosts.slice(1);
-  const at = (wanted: Level): number => others.filter(({ level }) => level === wanted).length;
+  const at = (wanted: HealthLevel): number => others.filter(({ level }) => level === wanted).length;
   const [faulty, poor] = [at('fault'), at('warning')];
   const count = hosts.length;
   if (faulty > 0 && faulty === others.length) {
     const whom = faulty === 1 ? 'the other host' : `any of the ${faulty} other hosts`;
     return { level: 'fault', text: `This host can't reach ${whom}` };
   }
-  if (notReady !== null) return { level: 'fault', text: `This host isn't ready: ${notReady}` };
+  if (notReadyReason !== null)
+    return { level: 'fault', text: `This host isn't ready: ${notReadyReason}` };
   if (faulty > 0) return { level: 'fault', text: `${faulty} of ${count} hosts can't be reached` };
   const connecting = others.filter(({ state }) => state === 'connecting').length;
   if (connecting > 0 && connecting === poor) {

@@ -3,17 +3,17 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { NetworkEvent, NetworkPast } from '../api/overview.js';
-import { eventText } from '../api/overview-texts.js';
+import type { NetworkEvent, NetworkHistory } from '../api/overview.js';
+import { formatEventSuffix } from '../api/overview-format.js';
 import type { Report } from '../api/report.js';
 import type { Env } from '../core/env.js';
 import { formatPeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
 import type { Mesh } from '../mesh/mesh.js';
-import { glimpseOf } from './build-overview.js';
-import { Events } from './events.js';
+import { buildNetworkSnapshot } from './build-overview.js';
+import { NetworkEventLog } from './events.js';
 import { LinkHistory } from './link-history.js';
-import type { RoundTrips } from './round-trips.js';
+import type { RoundTripExchange } from './round-trips.js';
 import type { DashboardState } from './state.js';
 
 const INTERVAL_MS = 10_000;
@@ -22,7 +22,7 @@ export interface HistoryRecorderDeps {
   readonly store: StoredState<DashboardState>;
   readonly env: Env;
   readonly mesh: Pick<Mesh, 'onPeerGone'>;
-  readonly roundTrips: RoundTrips;
+  readonly roundTrips: RoundTripExchange;
   readonly report: () => Promise<Report>;
   /**
    * Returns an ID that changes with the password. It is not in the report, which any user can read.
@@ -32,14 +32,14 @@ export interface HistoryRecorderDeps {
 
 export class HistoryRecorder {
   readonly #deps: HistoryRecorderDeps;
-  readonly #events: Events;
+  readonly #events: NetworkEventLog;
   readonly #history = new LinkHistory();
 
   constructor(deps: HistoryRecorderDeps) {
     const { store, mesh } = deps;
     const { clock } = deps.env;
     this.#deps = deps;
-    this.#events = new Events(store.state.record, clock.nowMs());
+    this.#events = new NetworkEventLog(store.state.record, clock.nowMs());
     mesh.onPeerGone((name) => this.#events.noteDeparture(formatPeerName(name)));
   }
 
@@ -48,7 +48,7 @@ export class HistoryRecorder {
     return this.#events.list;
   }
 
-  get history(): NetworkPast {
+  get history(): NetworkHistory {
     return { hosts: this.#history.hosts, roundTrips: this.#deps.roundTrips.report() };
   }
 
@@ -56,14 +56,14 @@ export class HistoryRecorder {
     const { store, roundTrips, report, passwordId } = this.#deps;
     const { scheduler, clock, log } = this.#deps.env;
     scheduler.every(INTERVAL_MS, 'the network', async () => {
-      const snapshot = glimpseOf(await report(), passwordId());
-      this.#history.look(snapshot, clock.nowMs());
+      const snapshot = buildNetworkSnapshot(await report(), passwordId());
+      this.#history.addSample(snapshot, clock.nowMs());
       const measured = snapshot.hosts.flatMap(({ name, path }): [string, number | null][] =>
         name === null || path === null ? [] : [[name, path.milliseconds]],
       );
-      roundTrips.measured(new Map(measured), clock.nowMs());
-      const newEvents = this.#events.look(snapshot, clock.nowMs(), clock.wallMs());
-      for (const event of newEvents) log.info(`${event.host}${eventText(event)}`);
+      roundTrips.publish(new Map(measured), clock.nowMs());
+      const newEvents = this.#events.update(snapshot, clock.nowMs(), clock.wallMs());
+      for (const event of newEvents) log.info(`${event.host}${formatEventSuffix(event)}`);
       const { record } = this.#events;
       if (!isDeepStrictEqual(record, store.state.record)) store.update({ record });
     });

@@ -6,10 +6,10 @@ import type { Feature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
 import type { Mesh } from '../mesh/mesh.js';
 import { HistoryRecorder, type HistoryRecorderDeps } from './history-recorder.js';
-import { RoundTrips } from './round-trips.js';
+import { RoundTripExchange } from './round-trips.js';
 import { dashboardRoutes, type OverviewSources } from './routes.js';
 
-export type { RoundTrips };
+export type { RoundTripExchange };
 
 export interface DashboardDeps extends HistoryRecorderDeps, OverviewSources {}
 
@@ -22,8 +22,11 @@ export interface Dashboard extends Feature {
  * Subscribes to the RTTs that other peers publish. Call it before the mesh connects, so that no
  * record is missed, and pass the result to `createDashboard`.
  */
-export function subscribeToRoundTrips(mesh: Pick<Mesh, 'book'>, { clock }: Env): RoundTrips {
-  return new RoundTrips(mesh.book, clock.nowMs());
+export function subscribeToRoundTrips(
+  mesh: Pick<Mesh, 'records'>,
+  { clock }: Env,
+): RoundTripExchange {
+  return new RoundTripExchange(mesh.records, clock.nowMs());
 }
 
 export function createDashboard(deps: DashboardDeps): Dashboard {

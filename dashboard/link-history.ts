@@ -1,7 +1,7 @@
 /** Records per-minute statistics of the connection to each host for the last hour. */
-import { LEVELS, type Level } from '../api/host-health.js';
+import { HEALTH_LEVELS, type HealthLevel } from '../api/host-health.js';
 import type { HostHistory, OverviewPath } from '../api/overview.js';
-import type { Glimpse } from './build-overview.js';
+import type { NetworkSnapshot } from './build-overview.js';
 
 const MINUTES = 60;
 /** The statistics kept for each minute, in storage order. NaN means that there is no data. */
@@ -23,7 +23,7 @@ export class LinkHistory {
   #minute = 0;
 
   /** Adds a sample for each host. Call it several times a minute. */
-  look({ hosts }: Glimpse, nowMs: number): void {
+  addSample({ hosts }: NetworkSnapshot, nowMs: number): void {
     this.#advanceTo(Math.floor(nowMs / 60_000));
     const present = new Set(hosts.map(({ name }) => name));
     for (const name of this.#hosts.keys()) if (!present.has(name)) this.#hosts.delete(name);
@@ -41,7 +41,9 @@ export class LinkHistory {
             const value = figures[this.#slot(statistic, this.#minute + 1 + age)] as number;
             return Number.isNaN(value) ? null : Math.round(100 * value) / 100;
           });
-        const levels = read('level').map((at) => (at === null ? null : (LEVELS[at] as Level)));
+        const levels = read('level').map((at) =>
+          at === null ? null : (HEALTH_LEVELS[at] as HealthLevel),
+        );
         const [milliseconds, lossPercent] = [read('milliseconds'), read('lossPercent')];
         return [name, { levels, milliseconds, lossPercent, bytes: read('bytes') }];
       }),
@@ -61,14 +63,14 @@ export class LinkHistory {
    * Adds a sample to the current minute. The worst value is kept, because an average would hide
    * short outages.
    */
-  #addSample(hour: Hour, level: Level, path: OverviewPath | null): void {
+  #addSample(hour: Hour, level: HealthLevel, path: OverviewPath | null): void {
     const change = (statistic: Statistic, toNext: (before: number) => number): void => {
       const place = this.#slot(statistic, this.#minute);
       const before = hour.figures[place] as number;
       hour.figures[place] = toNext(Number.isNaN(before) ? 0 : before);
     };
     const { milliseconds = null, lossPercent = null } = path ?? {};
-    change('level', (before) => Math.max(before, LEVELS.indexOf(level)));
+    change('level', (before) => Math.max(before, HEALTH_LEVELS.indexOf(level)));
     if (milliseconds !== null) change('milliseconds', (before) => Math.max(before, milliseconds));
     if (lossPercent !== null) change('lossPercent', (before) => Math.max(before, lossPercent));
     // The counters restart at 0 on a new connection.

@@ -6,12 +6,12 @@
  * The router passes the records to the browser without decoding them. Their format is in
  * api/overview.ts.
  */
-import { type NetworkPast, ROUND_TRIP } from '../api/overview.js';
+import { type NetworkHistory, RTT_ENCODING } from '../api/overview.js';
 import { ByteWriter } from '../core/bytes.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.js';
-import { type PageBook, SUBJECT } from '../mesh/book/page.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
 
-const { leastMs: LEAST_MS, step: STEP } = ROUND_TRIP;
+const { leastMs: LEAST_MS, step: STEP } = RTT_ENCODING;
 /** The smallest change worth publishing, in steps. Three steps are almost a factor of two. */
 const MIN_CHANGE_STEPS = 3;
 const INTERVAL_MS = 10 * 60_000;
@@ -23,8 +23,8 @@ type Steps = ReadonlyMap<PeerName, number>;
 const stepOf = (milliseconds: number): number =>
   Math.min(255, Math.max(0, Math.round(Math.log(milliseconds / LEAST_MS) / Math.log(STEP))));
 
-export class RoundTrips {
-  readonly #records: PageBook;
+export class RoundTripExchange {
+  readonly #records: RecordPubSub;
   /**
    * The records of other hosts. BOUNDED by the record store, which holds one such record per host.
    */
@@ -32,12 +32,12 @@ export class RoundTrips {
   #published: Steps = new Map();
   #nextMs: number;
 
-  constructor(book: PageBook, nowMs: number) {
+  constructor(book: RecordPubSub, nowMs: number) {
     this.#records = book;
     this.#nextMs = nowMs + FIRST_MS;
-    book.follow(SUBJECT.roundTrips, {
+    book.subscribe(HOST_RECORD_TYPE.roundTrips, {
       decode: (content) => content,
-      onPages: (host, [record]) => {
+      onRecords: (host, [record]) => {
         if (record === undefined) this.#others.delete(host);
         else this.#others.set(host, record);
       },
@@ -48,7 +48,7 @@ export class RoundTrips {
    * Publishes the local RTTs if they have changed significantly. Call it periodically.
    * @param measured The RTT in milliseconds by peer name, or null where it is unknown.
    */
-  measured(measured: ReadonlyMap<string, number | null>, nowMs: number): void {
+  publish(measured: ReadonlyMap<string, number | null>, nowMs: number): void {
     if (nowMs < this.#nextMs) return;
     const steps = new Map(this.#published);
     for (const [name, milliseconds] of measured) {
@@ -60,12 +60,12 @@ export class RoundTrips {
     if (steps.size === this.#published.size && [...steps].every(isSame)) return;
     const writer = new ByteWriter();
     for (const [peer, step] of steps) writer.u48be(peer).u8(step);
-    this.#records.write(SUBJECT.roundTrips, 0, writer.finish());
+    this.#records.publish(HOST_RECORD_TYPE.roundTrips, 0, writer.finish());
     this.#published = steps;
     this.#nextMs = nowMs + INTERVAL_MS;
   }
 
-  report(): NetworkPast['roundTrips'] {
+  report(): NetworkHistory['roundTrips'] {
     return Object.fromEntries(
       [...this.#others].map(([from, page]) => [
         formatPeerName(from),

@@ -5,11 +5,11 @@ import { ApiPath } from '../api/http-paths.js';
 import { OverviewEndpoints } from '../api/overview.js';
 import type { Report } from '../api/report.js';
 import type { AttachmentView } from '../api/workloads.js';
-import { send } from '../core/io/http-routes.js';
+import { sendResponse } from '../core/io/http-routes.js';
 import { getRoute, ON_STATUS_LISTENER, type Route } from '../core/io/route-helpers.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import type { HistoryRecorder } from './history-recorder.js';
-import type { PageFile } from './static-files.js';
+import type { DashboardFile } from './static-files.js';
 
 /** The content security policy. It allows only same-origin resources and forbids framing. */
 const POLICY = [
@@ -24,7 +24,7 @@ const POLICY = [
   "frame-ancestors 'none'",
 ].join('; ');
 
-const FILES: readonly (readonly [path: string, file: PageFile, type: string])[] = [
+const FILES: readonly (readonly [path: string, file: DashboardFile, type: string])[] = [
   [ApiPath.page, 'index.html', 'text/html; charset=utf-8'],
   [ApiPath.pageScript, 'app.js', 'text/javascript; charset=utf-8'],
   [ApiPath.pageStyle, 'style.css', 'text/css; charset=utf-8'],
@@ -50,13 +50,13 @@ function pageRoutes(): Route[] {
     path,
     listeners: ['status'],
     handle: async (_request, reply) => {
-      const { readPageFile } = await import('./static-files.js');
-      const text = await readPageFile(file);
+      const { readDashboardFile } = await import('./static-files.js');
+      const text = await readDashboardFile(file);
       reply.setHeader('Content-Security-Policy', POLICY);
       reply.setHeader('Referrer-Policy', 'no-referrer');
       // Prevent browsers from using a cached page with an upgraded router.
       reply.setHeader('Cache-Control', 'no-cache');
-      return send(reply, 200, type, text);
+      return sendResponse(reply, 200, type, text);
     },
   }));
 }

@@ -1,10 +1,10 @@
 /** The dashboard's section of `state.json`. */
 import { z } from 'zod';
-import { LEVELS } from '../api/host-health.js';
+import { HEALTH_LEVELS } from '../api/host-health.js';
 
 const networkEvent = z.object({
   atSeconds: z.number(),
-  level: z.enum(LEVELS),
+  level: z.enum(HEALTH_LEVELS),
   host: z.string(),
   text: z.string(),
 });

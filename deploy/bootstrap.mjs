@@ -64,8 +64,8 @@ async function installAndBuild() {
 async function installTestTools(args) {
   const runner = join(root, 'dist/test/runner');
   const { parseRunOptions, UsageError } = await import(join(runner, 'run-options.js'));
-  const { selectFiles, toolsOf } = await import(join(runner, 'plan.js'));
-  const { NETWORK_TOOLS, packagesOf } = await import(join(runner, 'tools.js'));
+  const { selectFiles, declaredTools } = await import(join(runner, 'plan.js'));
+  const { NETWORK_TOOLS, requiredPackages } = await import(join(runner, 'tools.js'));
   let options;
   try {
     options = parseRunOptions(args);
@@ -74,15 +74,15 @@ async function installTestTools(args) {
     if (error instanceof UsageError) return;
     throw error;
   }
-  const names = toolsOf(selectFiles(options));
+  const names = declaredTools(selectFiles(options));
   const needsAegis = names.includes('aegis');
-  const small = { ...NETWORK_TOOLS, ...packagesOf(names, 'small') };
+  const small = { ...NETWORK_TOOLS, ...requiredPackages(names, 'small') };
   const large = {
-    ...packagesOf(names, 'large'),
+    ...requiredPackages(names, 'large'),
     ...(needsAegis && PACKAGE_TOOLS),
     ...(names.includes('cross-compiler') && CROSS_TOOLS),
     // systemd would start a service once it is installed, and some of them change the firewall.
-    ...(!existsSync('/run/systemd/system') && packagesOf(names, 'service')),
+    ...(!existsSync('/run/systemd/system') && requiredPackages(names, 'service')),
   };
   const hasConsent = options.yes || !['', '0', 'false'].includes(process.env.CI ?? '');
   const withLarge = options.allTools && (hasConsent || (await confirmInstall(large)));

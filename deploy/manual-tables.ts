@@ -37,7 +37,7 @@ function optionRows(group: string): string[][] {
     const flag = `\`${name.length === 1 ? '-' : '--'}${name}\``;
     const variable = spec.env === undefined ? '' : `, \`${spec.env}\``;
     const fallback = spec.switch && spec.default === 'false' ? '' : spec.default;
-    return [`${flag}${variable}`, fallback === '' ? '' : `\`${fallback}\``, spec.meaning];
+    return [`${flag}${variable}`, fallback === '' ? '' : `\`${fallback}\``, spec.description];
   });
   return [['option, variable', 'default', 'meaning'], ['---', '---', '---'], ...rows];
 }

@@ -16,7 +16,13 @@ import {
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { errorText } from '../core/errors.js';
-import { notesOf, PUBLIC_KEY, packChart, ReleaseKey, signFiles } from './package/release-files.js';
+import {
+  extractReleaseNotes,
+  PUBLIC_KEY,
+  packChart,
+  ReleaseKey,
+  signFiles,
+} from './package/release-files.js';
 import { buildRepository } from './package/repository.js';
 
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
@@ -54,7 +60,7 @@ function release(): void {
     throw new Error('the working tree has uncommitted changes; commit them first');
   }
   const { version } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
-  const notes = notesOf(readFileSync(join(root, 'CHANGELOG.md'), 'utf8'), version);
+  const notes = extractReleaseNotes(readFileSync(join(root, 'CHANGELOG.md'), 'utf8'), version);
 
   run('npm run test:all -- --yes && npm run check');
 

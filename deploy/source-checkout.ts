@@ -1,9 +1,9 @@
 /** Runs `weave` commands for `npm start` and `npm stop`, where `weave` is not in the user's PATH. */
 import { httpTransport } from '../api/io/http-transport.js';
-import { endpointsToTry } from '../api/router-address.js';
+import { candidateApiAddresses } from '../api/router-address.js';
 import { RouterClient } from '../api/router-client.js';
 import type { CommandContext } from '../cli/command-interface.js';
-import { commandFailure } from '../cli/exit.js';
+import { toCommandFailure } from '../cli/exit.js';
 import { createHostActions } from '../cli/io/host.js';
 
 /** Rewrites the commands in a message so that they work when pasted in a source checkout. */
@@ -15,7 +15,7 @@ const withNpx = (text: string): string => text.replace(/(^ +|'|-> )(weave [a-z])
  */
 export function checkoutContext(socket: string | null): CommandContext {
   return {
-    router: new RouterClient(httpTransport(endpointsToTry(socket, process.env))),
+    router: new RouterClient(httpTransport(candidateApiAddresses(socket, process.env))),
     // The callers print their own summary, with or without a terminal.
     host: { ...createHostActions(), isTerminal: false },
     stdout: (text) => process.stdout.write(text),
@@ -34,7 +34,7 @@ export async function runMain(main: () => Promise<number>): Promise<void> {
   try {
     process.exitCode = await main();
   } catch (error) {
-    const failure = commandFailure(error);
+    const failure = toCommandFailure(error);
     if (failure === null) throw error;
     console.error(withNpx(failure.message));
     process.exitCode = failure.exitCode;

@@ -6,18 +6,18 @@ import { existsSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { hostname } from 'node:os';
 import { dirname } from 'node:path';
 import { DEFAULT_PASSWORD_PATH } from '../api/defaults.js';
-import { RequestRefused } from '../api/transport.js';
+import { ApiResponseError } from '../api/transport.js';
 import { connect } from '../cli/commands/connect.js';
 import { join, joinToken } from '../cli/commands/join.js';
 import { launchRouter } from '../cli/commands/launch.js';
 import { describeThisHost } from '../cli/describe-this-host.js';
 import { CommandFailure, EXIT } from '../cli/exit.js';
 import { awaitConnection } from '../cli/first-connection.js';
-import { issueToken, joinLine } from '../cli/issue-token.js';
-import { optionValue, withoutOption } from '../cli/parse-words.js';
+import { formatJoinCommand, issueToken } from '../cli/issue-token.js';
+import { optionValue, withoutOption } from '../cli/parse-args.js';
 import { readLocalFile } from '../router/options/local-files.js';
 import { settingsFromArguments } from '../router/options/option-sources.js';
-import { interpretStart } from '../router/options/router-config.js';
+import { parseStartRequest } from '../router/options/router-config.js';
 import { checkoutContext, runMain } from './source-checkout.js';
 
 const CONNECT_TIMEOUT_MS = 5_000;
@@ -68,7 +68,7 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
   });
   const { version } = context.host;
   const input = { argv, env: process.env, readFile: readLocalFile, hostName: hostname(), version };
-  const request = interpretStart(input);
+  const request = parseStartRequest(input);
   const address = request.kind === 'run' ? request.loaded.config.status : null;
   if (address?.kind !== 'tcp') return null;
   const host = [null, '0.0.0.0', '::'].includes(address.host) ? '127.0.0.1' : `${address.host}`;
@@ -77,13 +77,13 @@ function dashboardUrl(routerArgs: readonly string[]): string | null {
 
 async function joinInstructions(): Promise<string> {
   try {
-    const line = joinLine(await issueToken({ seconds: 3600, uses: 1 }, context), context);
+    const line = formatJoinCommand(await issueToken({ seconds: 3600, uses: 1 }, context), context);
     return (
       'To add a host, run this as root in a clone there. Keep it secret; it works once, within an hour:' +
       `\n\n    ${line}`
     );
   } catch (error) {
-    if (!(error instanceof RequestRefused)) throw error;
+    if (!(error instanceof ApiResponseError)) throw error;
     return `No join token is available: ${error.message}`;
   }
 }

@@ -39,12 +39,12 @@ async function purge(): Promise<number> {
     );
     return await reset.run(['--force'], context);
   }
-  const forgetLaunch = (): null => {
-    context.host.forgetLaunch();
+  const removeLaunchSettings = (): null => {
+    context.host.removeLaunchSettings();
     // Returning the password's path would make `reset` report that the file is kept.
     return null;
   };
-  await reset.run(['--force'], { ...context, host: { ...context.host, forgetLaunch } });
+  await reset.run(['--force'], { ...context, host: { ...context.host, removeLaunchSettings } });
   removeRemainingFiles();
   console.log('Removed the router with its bridge, nftables tables, state, password and log.');
   return EXIT.ok;

@@ -31,13 +31,13 @@ const COPIED_FLAGS = 0x7910;
 const POINTER = Buffer.from([0xc0, HEADER_BYTES]);
 
 /** The contents of a response. An error response has a response code and no records. */
-export type Content = Omit<ZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
+export type DnsResponseContent = Omit<ZoneAnswer, 'kind' | 'rcode'> & { readonly rcode: Rcode };
 
-export type Verdict =
+export type DnsQueryVerdict =
   | {
       readonly kind: 'answer';
       readonly query: Query;
-      readonly content: Content;
+      readonly content: DnsResponseContent;
       /**
        * Whether this is an error such as FORMERR. Errors are rate-limited, because floods and
        * reflection attacks trigger them.
@@ -47,7 +47,7 @@ export type Verdict =
   | { readonly kind: 'forward'; readonly query: Query }
   | { readonly kind: 'drop'; readonly reason: 'short' | 'response' };
 
-export const errorContent = (rcode: Rcode): Content => ({
+export const errorResponseContent = (rcode: Rcode): DnsResponseContent => ({
   rcode,
   authoritative: false,
   chain: [],
@@ -62,12 +62,16 @@ export const errorContent = (rcode: Rcode): Content => ({
  * @param isProbe Returns whether a name belongs to one of this server's loop probes (see
  *   upstreams.ts).
  */
-export function judge(bytes: Buffer, zone: Zone, isProbe: (name: string) => boolean): Verdict {
+export function classifyDnsQuery(
+  bytes: Buffer,
+  zone: Zone,
+  isProbe: (name: string) => boolean,
+): DnsQueryVerdict {
   const parsed = parseQuery(bytes);
   if (parsed.kind === 'ignore') return { kind: 'drop', reason: parsed.reason };
   const { query } = parsed;
-  const error = (rcode: Rcode): Verdict => {
-    return { kind: 'answer', query, content: errorContent(rcode), isError: true };
+  const error = (rcode: Rcode): DnsQueryVerdict => {
+    return { kind: 'answer', query, content: errorResponseContent(rcode), isError: true };
   };
   if (parsed.kind === 'error') return error(parsed.rcode);
   // Our own loop probe came back, so the resolver that we sent it to forwards queries to us.
@@ -78,14 +82,14 @@ export function judge(bytes: Buffer, zone: Zone, isProbe: (name: string) => bool
 }
 
 /** Returns the maximum response size for the client, in bytes. */
-export function limitOf({ edns }: Query, transport: 'udp' | 'tcp'): number {
+export function maxResponseBytes({ edns }: Query, transport: 'udp' | 'tcp'): number {
   if (transport === 'tcp') return TCP_PAYLOAD_BYTES;
   return Math.min(edns?.udpBytes ?? MIN_UDP_BYTES, UDP_PAYLOAD_BYTES);
 }
 
 export function encodeAnswer(
   query: Query,
-  content: Content,
+  content: DnsResponseContent,
   limitBytes: number,
   random: Random,
 ): Buffer {

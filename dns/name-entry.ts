@@ -48,7 +48,7 @@ export const isLive = ({ tombstone }: NameEntry): boolean => tombstone === 0;
  * Returns a key that is shared by all versions of an entry. It is case-sensitive, as in Weave Net
  * 2.
  */
-export function identityOf(entry: Omit<NameEntry, 'version' | 'tombstone'>): string {
+export function nameEntryKey(entry: Omit<NameEntry, 'version' | 'tombstone'>): string {
   const { hostname, origin, containerId, type, data } = entry;
   return `${hostname}\0${origin}\0${containerId}\0${type}\0${data}`;
 }
@@ -73,9 +73,9 @@ const orderWithin: Order = (a, b) =>
   (a.type === 'A' ? parseIpv4(a.data) - parseIpv4(b.data) : compareTexts(a.data, b.data));
 
 /** Compares entries in wire order, which sorts names case-sensitively with upper case first. */
-export const orderOnWire: Order = (a, b) =>
+export const compareInWireOrder: Order = (a, b) =>
   compareTexts(a.hostname, b.hostname) || orderWithin(a, b);
 
 /** Compares entries for display, sorting names case-insensitively. */
-export const orderInLists: Order = (a, b) =>
+export const compareForDisplay: Order = (a, b) =>
   compareTexts(a.hostname.toLowerCase(), b.hostname.toLowerCase()) || orderWithin(a, b);

@@ -5,9 +5,9 @@
  * Source: docs/reference/weavedns.md 2, 4.3, 5.
  */
 
-import { canonical, parentOf, ROOT } from '../core/domain-name.js';
+import { canonicalName, parentDomain, ROOT_DOMAIN } from '../core/domain-name.js';
 import type { PeerName } from '../core/peer-name.js';
-import { identityOf, isLive, type NameEntry, supersedes } from './name-entry.js';
+import { isLive, type NameEntry, nameEntryKey, supersedes } from './name-entry.js';
 import { reverseName } from './record-data.js';
 
 /**
@@ -34,7 +34,7 @@ const TOMBSTONES_PER_EVICTION = 1000;
 
 type Entries = Map<string, NameEntry>;
 
-export interface MergeResult {
+export interface NameMergeResult {
   /** The entries that were added or updated. */
   readonly changed: readonly NameEntry[];
   /** Number of entries rejected because their origin or the whole table is at its limit. */
@@ -100,7 +100,7 @@ export class NameTable {
   }
 
   find(entry: Omit<NameEntry, 'version' | 'tombstone'>): NameEntry | undefined {
-    return this.#byOrigin.get(entry.origin)?.get(identityOf(entry));
+    return this.#byOrigin.get(entry.origin)?.get(nameEntryKey(entry));
   }
 
   /** Returns the live entries for a canonical name. */
@@ -127,11 +127,11 @@ export class NameTable {
    * Merges entries into the table. If `isAuthoritative` is set, they replace existing entries
    * regardless of version.
    */
-  merge(received: readonly NameEntry[], isAuthoritative = false): MergeResult {
+  merge(received: readonly NameEntry[], isAuthoritative = false): NameMergeResult {
     const changed = new Map<string, NameEntry>();
     let refused = 0;
     for (const entry of received) {
-      const identity = identityOf(entry);
+      const identity = nameEntryKey(entry);
       const known = this.#byOrigin.get(entry.origin)?.get(identity);
       const isKnown = isAuthoritative
         ? isSameVersion
@@ -196,8 +196,10 @@ export class NameTable {
    */
   #hasRoomForParents(entry: NameEntry): boolean {
     if (!isLive(entry) || this.#below.size < MAX_DOMAINS) return true;
-    const name = canonical(entry.hostname);
-    return this.#below.has(parentOf(name)) || name.split('.').length - 1 <= ALWAYS_ALLOWED_LABELS;
+    const name = canonicalName(entry.hostname);
+    return (
+      this.#below.has(parentDomain(name)) || name.split('.').length - 1 <= ALWAYS_ALLOWED_LABELS
+    );
   }
 
   /** Drops the oldest tombstones of a peer to make room for live entries. */
@@ -242,7 +244,7 @@ export class NameTable {
       this.#countTombstones(entry.origin, -1);
       return;
     }
-    const name = canonical(entry.hostname);
+    const name = canonicalName(entry.hostname);
     if (removeFrom(this.#byName, name, identity)) this.#countBelow(name, -1);
     if (isAddress(entry)) removeFrom(this.#byReverse, reverseName(entry), identity);
     if (entry.origin === this.localPeer) {
@@ -251,7 +253,7 @@ export class NameTable {
   }
 
   #index(identity: string, entry: NameEntry): void {
-    const name = canonical(entry.hostname);
+    const name = canonicalName(entry.hostname);
     if (addTo(this.#byName, name, identity, entry)) this.#countBelow(name, 1);
     if (isAddress(entry)) addTo(this.#byReverse, reverseName(entry), identity, entry);
     if (entry.origin === this.localPeer) {
@@ -266,7 +268,7 @@ export class NameTable {
   }
 
   #countBelow(name: string, step: 1 | -1): void {
-    for (let above = parentOf(name); above !== ROOT; above = parentOf(above)) {
+    for (let above = parentDomain(name); above !== ROOT_DOMAIN; above = parentDomain(above)) {
       const count = (this.#below.get(above) ?? 0) + step;
       if (count === 0) this.#below.delete(above);
       else this.#below.set(above, count);

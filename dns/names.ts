@@ -9,16 +9,16 @@
  *    peer lost ── 5 s grace ──────> its entries move from the table to pending
  */
 import type { Clock, Timeout } from '../core/clock.js';
-import { canonical, isWithin } from '../core/domain-name.js';
+import { canonicalName, isWithinDomain } from '../core/domain-name.js';
 import { RequestError } from '../core/errors.js';
 import type { LogFields } from '../core/log.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import {
-  identityOf,
   isLive,
   MAX_VERSION,
   type NameEntry,
   type NamesMessage,
+  nameEntryKey,
 } from './name-entry.js';
 import { NameTable, TOMBSTONE_LIFETIME_S } from './name-table.js';
 import type { RecordData } from './record-data.js';
@@ -28,9 +28,9 @@ const MAX_CLOCK_SKEW_S = 900;
 /** How long an unreachable peer's names are kept, so that a flapping link does not remove them. */
 export const PEER_GRACE_MS = 5_000;
 /** How long pending entries wait for their origin to appear in the topology. */
-export const ASIDE_LIFETIME_MS = 30_000;
+export const PENDING_ENTRY_LIFETIME_MS = 30_000;
 /** Maximum number of pending entries. The entries of the longest-waiting peer are dropped first. */
-export const MAX_ASIDE_ENTRIES = 10_000;
+export const MAX_PENDING_ENTRIES = 10_000;
 
 /**
  * How long a clock skew warning stays active. Neighbours resend missing entries at least this
@@ -41,13 +41,13 @@ const SKEW_KNOWN_MS = 150_000;
 const CHECK_INTERVAL_MS = 500;
 const EXPIRE_INTERVAL_MS = 60_000;
 
-export interface NamesOptions {
+export interface NameRegistryOptions {
   readonly localPeer: PeerName;
   /** The local domain, in canonical form. Only names within it can be registered on this host. */
   readonly domain: string;
 }
 
-export interface NamesModules {
+export interface NameRegistryDeps {
   readonly clock: Clock;
   /** Returns whether the peer is in the topology. */
   readonly isKnownPeer: (name: PeerName) => boolean;
@@ -73,24 +73,24 @@ interface PendingEntries {
   readonly sinceMs: number;
 }
 
-export class Names {
+export class NameRegistry {
   /** Called with changed local entries, which must be broadcast. */
   onBroadcast: (entries: readonly NameEntry[]) => void = () => {};
   /**
    * Called with pending entries whose origin has joined the topology. They must be gossiped to
    * neighbours.
    */
-  onNews: (entries: readonly NameEntry[]) => void = () => {};
+  onPendingAccepted: (entries: readonly NameEntry[]) => void = () => {};
   /**
    * Returns whether the peer publishes signed name records, in which case gossip about its names is
    * not trusted.
    */
-  speaksForItself: (peer: PeerName) => boolean = () => false;
+  publishesSignedNames: (peer: PeerName) => boolean = () => false;
   /** Called after local names are registered or removed. */
   onOwnChanged: () => void = () => {};
   readonly table: NameTable;
-  readonly #options: NamesOptions;
-  readonly #modules: NamesModules;
+  readonly #options: NameRegistryOptions;
+  readonly #deps: NameRegistryDeps;
   /**
    * Entries whose origin is not in the topology. BOUNDED by MAX_PENDING_ENTRIES across all peers.
    */
@@ -111,13 +111,13 @@ export class Names {
     'names-old-tombstones': 0,
     'names-other-domain': 0,
     'names-corrected': 0,
-    'names-kept-aside': 0,
-    'names-aside-dropped': 0,
+    'names-pending': 0,
+    'names-pending-dropped': 0,
   };
 
-  constructor(options: NamesOptions, modules: NamesModules) {
+  constructor(options: NameRegistryOptions, deps: NameRegistryDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     this.table = new NameTable(options.localPeer);
   }
 
@@ -139,7 +139,7 @@ export class Names {
   }
 
   isLocal(hostname: string): boolean {
-    return isWithin(canonical(hostname), this.#options.domain);
+    return isWithinDomain(canonicalName(hostname), this.#options.domain);
   }
 
   /**
@@ -173,11 +173,11 @@ export class Names {
   remove(filter: NameFilter): readonly NameEntry[] {
     const tombstone = this.#nowS();
     const { hostname, containerId, record } = filter;
-    const name = hostname === undefined ? undefined : canonical(hostname);
+    const name = hostname === undefined ? undefined : canonicalName(hostname);
     const dead = this.#localCandidates(name, containerId)
       .filter(
         (entry) =>
-          (name === undefined || canonical(entry.hostname) === name) &&
+          (name === undefined || canonicalName(entry.hostname) === name) &&
           (containerId === undefined || entry.containerId === containerId) &&
           (record === undefined || (entry.type === record.type && entry.data === record.data)),
       )
@@ -205,12 +205,12 @@ export class Names {
       // Don't warn if the message only covers hosts with signed name records, which clock skew does
       // not affect.
       const isNeeded = ({ origin }: NameEntry): boolean =>
-        origin !== this.#options.localPeer && !this.speaksForItself(origin);
+        origin !== this.#options.localPeer && !this.publishesSignedNames(origin);
       if (!message.entries.some(isNeeded)) return null;
       const skewS = message.timestamp - nowS;
       this.#skew = { seconds: skewS, atMs: nowMs };
       const text = 'rejecting DNS names from a peer because of clock skew';
-      this.#modules.warn('clock-skew', text, { skewS, limitS: MAX_CLOCK_SKEW_S });
+      this.#deps.warn('clock-skew', text, { skewS, limitS: MAX_CLOCK_SKEW_S });
       return null;
     }
     const relayed: NameEntry[] = [];
@@ -227,7 +227,7 @@ export class Names {
         relayed.push(...right);
         accepted.push(...right);
         if (correction !== null) corrected.push(correction);
-      } else if (this.speaksForItself(entry.origin)) {
+      } else if (this.publishesSignedNames(entry.origin)) {
         relayed.push(entry);
       } else if (!this.isKnownPeer(entry.origin)) {
         this.#addPending(entry, nowMs);
@@ -244,14 +244,14 @@ export class Names {
 
   /** Replaces all of a host's entries with the names from its signed records. */
   replace(origin: PeerName, entries: readonly NameEntry[]): void {
-    const wanted = new Map(entries.map((entry) => [identityOf(entry), entry]));
+    const wanted = new Map(entries.map((entry) => [nameEntryKey(entry), entry]));
     const changes = [...wanted.values()].filter((entry) => {
       const known = this.table.find(entry);
       return known === undefined || !isLive(known) || known.version !== entry.version;
     });
     const tombstone = this.#nowS();
     for (const known of this.table.entriesOf(origin)) {
-      if (!isLive(known) || wanted.has(identityOf(known))) continue;
+      if (!isLive(known) || wanted.has(nameEntryKey(known))) continue;
       changes.push({ ...known, version: known.version + 1, tombstone });
     }
     this.#put(changes, true);
@@ -259,7 +259,7 @@ export class Names {
 
   /** Returns whether the peer is in the topology. */
   isKnownPeer(peer: PeerName): boolean {
-    return this.#modules.isKnownPeer(peer);
+    return this.#deps.isKnownPeer(peer);
   }
 
   /**
@@ -274,7 +274,7 @@ export class Names {
   /** Schedules the removal of a peer's names after it has left the topology. */
   handlePeerGone(name: PeerName, nowMs: number): void {
     // Names from signed records are removed when the record store drops those records.
-    if (!this.table.hasEntriesOf(name) || this.speaksForItself(name)) return;
+    if (!this.table.hasEntriesOf(name) || this.publishesSignedNames(name)) return;
     this.#leaving.set(name, nowMs + PEER_GRACE_MS);
   }
 
@@ -315,14 +315,14 @@ export class Names {
   }
 
   #nowS(): number {
-    return Math.floor(this.#modules.clock.wallMs() / 1000);
+    return Math.floor(this.#deps.clock.wallMs() / 1000);
   }
 
   #ownEntry(hostname: string, containerId: string, record: RecordData): NameEntry | undefined {
     const origin = this.#options.localPeer;
     const exact = this.table.find({ ...record, hostname, origin, containerId });
     if (exact !== undefined && isLive(exact)) return exact;
-    const name = canonical(hostname);
+    const name = canonicalName(hostname);
     for (const entry of this.table.lookUp(name)) {
       const same = entry.origin === origin && entry.containerId === containerId;
       if (same && entry.type === record.type && entry.data === record.data) return entry;
@@ -393,7 +393,7 @@ export class Names {
     this.#noteOtherDomain(changed);
     if (refused > 0) {
       this.#counters['names-refused'] += refused;
-      this.#modules.warn('names-full', 'rejecting DNS names because a peer has too many entries', {
+      this.#deps.warn('names-full', 'rejecting DNS names because a peer has too many entries', {
         refused,
       });
     }
@@ -412,7 +412,7 @@ export class Names {
     const text = 'a peer uses a different DNS domain; its names will not resolve on this host';
     const { domain } = this.#options;
     const peer = formatPeerName(first.origin);
-    this.#modules.warn('other-domain', text, { peer, hostname: first.hostname, domain });
+    this.#deps.warn('other-domain', text, { peer, hostname: first.hostname, domain });
   }
 
   /**
@@ -430,8 +430,8 @@ export class Names {
     if (before !== undefined && before.version > entry.version) return;
     pending.entries.set(key, entry);
     if (before === undefined) this.#pendingCount++;
-    this.#counters['names-kept-aside']++;
-    while (this.#pendingCount > MAX_ASIDE_ENTRIES) {
+    this.#counters['names-pending']++;
+    while (this.#pendingCount > MAX_PENDING_ENTRIES) {
       const [oldest] = this.#pending.keys();
       this.#dropPending(oldest as PeerName);
     }
@@ -440,23 +440,23 @@ export class Names {
   #dropPending(origin: PeerName): void {
     const count = this.#pending.get(origin)?.entries.size ?? 0;
     this.#pendingCount -= count;
-    this.#counters['names-aside-dropped'] += count;
+    this.#counters['names-pending-dropped'] += count;
     this.#pending.delete(origin);
   }
 
   #checkPending(nowMs: number): void {
     const news: NameEntry[] = [];
     for (const [origin, pending] of this.#pending) {
-      if (this.speaksForItself(origin)) this.#dropPending(origin);
+      if (this.publishesSignedNames(origin)) this.#dropPending(origin);
       else if (this.isKnownPeer(origin)) {
         this.#pending.delete(origin);
         this.#pendingCount -= pending.entries.size;
         news.push(...this.#merge([...pending.entries.values()], this.#nowS()));
-      } else if (nowMs - pending.sinceMs > ASIDE_LIFETIME_MS) {
+      } else if (nowMs - pending.sinceMs > PENDING_ENTRY_LIFETIME_MS) {
         this.#dropPending(origin);
       }
     }
-    if (news.length > 0) this.onNews(news);
+    if (news.length > 0) this.onPendingAccepted(news);
   }
 
   #checkLeaving(nowMs: number): void {

@@ -3,7 +3,7 @@
  * depending on what is wrong. Source: RFC 1035 4.1, RFC 6891, RFC 9619 (one question).
  */
 import { type DecodedPacket, decode } from 'dns-packet';
-import { canonical } from '../core/domain-name.js';
+import { canonicalName } from '../core/domain-name.js';
 
 export const HEADER_BYTES = 12;
 /** The UDP response size that every DNS client must accept. */
@@ -87,7 +87,7 @@ export function parseQuery(bytes: Buffer): ParsedQuery {
   if (opts.length > 1) return error('FORMERR');
   const query: Query = {
     ...blank,
-    name: canonical(asked.name),
+    name: canonicalName(asked.name),
     type: asked.type,
     class: asked.class ?? 'IN',
     question: Buffer.from(bytes.subarray(HEADER_BYTES, questionEnd)),

@@ -15,7 +15,7 @@ const QUERY_REFILL_MS = 0.1;
 const ERROR_BURST = 20;
 const ERROR_REFILL_MS = 100;
 
-export type Admission = 'serve' | 'stranger' | 'flood';
+export type DnsQueryAdmission = 'serve' | 'stranger' | 'flood';
 
 interface Source {
   isServed: boolean;
@@ -37,7 +37,7 @@ export class QueryLimits {
     this.#isServed = isServed;
   }
 
-  admit(address: string, nowMs: number): Admission {
+  admit(address: string, nowMs: number): DnsQueryAdmission {
     const source = this.#sourceOf(address, nowMs);
     // Recheck a refused client, because this host may have joined its network since.
     source.isServed ||= this.#isServed(address);
@@ -46,7 +46,7 @@ export class QueryLimits {
   }
 
   /** Returns whether the rate limit allows another error response to the client. */
-  mayTellError(address: string, nowMs: number): boolean {
+  allowErrorResponse(address: string, nowMs: number): boolean {
     const source = this.#sourceOf(address, nowMs);
     source.errors ??= new TokenBucket({ capacity: ERROR_BURST, refillMs: ERROR_REFILL_MS }, nowMs);
     return source.errors.tryTake(nowMs);

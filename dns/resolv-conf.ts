@@ -10,7 +10,7 @@
 const MAX_SERVERS = 16;
 
 /** Returns the argument of each `nameserver` line, in order and without validation. */
-export function nameServersOf(text: string): readonly string[] {
+export function parseNameServers(text: string): readonly string[] {
   return text
     .split('\n')
     .map((line) => line.trim().split(/\s+/))

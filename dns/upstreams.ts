@@ -36,24 +36,24 @@ interface Server {
   isLoop: boolean;
 }
 
-export interface Probe {
+export interface ResolverLoopProbe {
   readonly address: string;
   /** The name to query. It is unique to each probe, so that resolvers cannot answer from cache. */
   readonly name: string;
 }
 
-export interface UpstreamsModules {
+export interface UpstreamsDeps {
   readonly random: Random;
   readonly onLoop: (address: string) => void;
 }
 
-export class Upstreams {
-  readonly #modules: UpstreamsModules;
+export class UpstreamResolvers {
+  readonly #deps: UpstreamsDeps;
   /** BOUNDED by the number of servers in resolv.conf. */
   #servers: Server[] = [];
 
-  constructor(modules: UpstreamsModules) {
-    this.#modules = modules;
+  constructor(deps: UpstreamsDeps) {
+    this.#deps = deps;
   }
 
   /** The servers that are not loops, in configuration order. */
@@ -90,14 +90,14 @@ export class Upstreams {
   }
 
   /** Returns the probes that are due. The caller must call `noteProbeEnd` for each. */
-  dueProbes(nowMs: number): readonly Probe[] {
+  dueProbes(nowMs: number): readonly ResolverLoopProbe[] {
     const due = this.#servers.filter(
       ({ probeName, probedMs, failedMs, isLoop }) =>
         probeName === '' ||
         (nowMs - probedMs >= PROBE_INTERVAL_MS && (isLoop || (failedMs ?? probedMs) > probedMs)),
     );
     return due.map((server) => {
-      const id = Buffer.from(this.#modules.random.bytes(8)).toString('hex');
+      const id = Buffer.from(this.#deps.random.bytes(8)).toString('hex');
       server.probeName = `${id}.${PROBE_DOMAIN}`;
       server.probedMs = nowMs;
       server.hasReturned = false;
@@ -110,11 +110,11 @@ export class Upstreams {
    * @param isAnswered Whether the server returned NOERROR or NXDOMAIN. If so, it has another
    *   upstream and is usable, even if it also forwarded the probe to this host.
    */
-  noteProbeEnd({ address, name }: Probe, isAnswered: boolean): void {
+  noteProbeEnd({ address, name }: ResolverLoopProbe, isAnswered: boolean): void {
     const server = this.#find(address);
     if (server?.probeName !== name) return;
     const isLoop = !isAnswered && (server.hasReturned || server.isLoop);
-    if (isLoop && !server.isLoop) this.#modules.onLoop(address);
+    if (isLoop && !server.isLoop) this.#deps.onLoop(address);
     server.isLoop = isLoop;
   }
 

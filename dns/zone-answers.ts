@@ -5,9 +5,9 @@
  * Source: docs/reference/weavedns.md 7, 8, 13; RFC 1034 4.3, RFC 2308, RFC 8020, RFC 8482.
  */
 import type { Answer } from 'dns-packet';
-import { isSingleLabel, isWithin, ROOT } from '../core/domain-name.js';
+import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../core/domain-name.js';
 import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../core/ip.js';
-import { type NameEntry, orderInLists } from './name-entry.js';
+import { compareForDisplay, type NameEntry } from './name-entry.js';
 import type { NameTable } from './name-table.js';
 import { parseSrv, RECORD_TYPES, type RecordType } from './record-data.js';
 
@@ -38,7 +38,7 @@ export interface ZoneOptions {
   readonly ttlSeconds: number;
 }
 
-export interface ZoneModules {
+export interface ZoneDeps {
   readonly table: NameTable;
   /** Returns the overlay networks, for whose reverse zones this server is authoritative. */
   readonly overlayNetworks: () => readonly Cidr[];
@@ -86,11 +86,11 @@ function addressOf(numbers: readonly number[], { labelBits, labels }: ReverseTre
 
 export class Zone {
   readonly #options: ZoneOptions;
-  readonly #modules: ZoneModules;
+  readonly #deps: ZoneDeps;
 
-  constructor(options: ZoneOptions, modules: ZoneModules) {
+  constructor(options: ZoneOptions, deps: ZoneDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -99,10 +99,10 @@ export class Zone {
    */
   resolve(name: string, type: string): ZoneResult {
     // DS records of a domain belong to its parent zone.
-    if (type === 'DS' || name === ROOT) return FORWARD;
-    if (isWithin(name, this.#options.domain)) return this.#resolveLocal(name, type);
+    if (type === 'DS' || name === ROOT_DOMAIN) return FORWARD;
+    if (isWithinDomain(name, this.#options.domain)) return this.#resolveLocal(name, type);
     if (isSingleLabel(name)) return this.#resolveShort(name, type);
-    if (REVERSE_TREES.some(({ root }) => isWithin(name, root))) {
+    if (REVERSE_TREES.some(({ root }) => isWithinDomain(name, root))) {
       return this.#resolveReverse(name, type);
     }
     return FORWARD;
@@ -111,8 +111,8 @@ export class Zone {
   #resolveLocal(name: string, type: string): ZoneAnswer {
     const { domain } = this.#options;
     const isApex = name === domain;
-    const entries = [...this.#modules.table.lookUp(name)];
-    if (entries.length === 0 && !isApex && !this.#modules.table.hasNamesBelow(name)) {
+    const entries = [...this.#deps.table.lookUp(name)];
+    if (entries.length === 0 && !isApex && !this.#deps.table.hasNamesBelow(name)) {
       return this.#negative('NXDOMAIN', domain);
     }
     if (isApex && type === 'SOA') return this.#positive([this.#soa(null)]);
@@ -134,7 +134,7 @@ export class Zone {
   }
 
   #resolveReverse(name: string, type: string): ZoneResult {
-    const [first] = [...this.#modules.table.lookUpReverse(name)].sort(orderInLists);
+    const [first] = [...this.#deps.table.lookUpReverse(name)].sort(compareForDisplay);
     const zone = this.#reverseZone(name);
     if (first !== undefined) {
       const record = { owner: null, type: 'PTR', data: first.hostname, ...this.#common() };
@@ -151,7 +151,7 @@ export class Zone {
    * the network.
    */
   #reverseZone(name: string): { readonly owner: string; readonly isNode: boolean } | null {
-    const tree = REVERSE_TREES.find(({ root }) => isWithin(name, root) && name !== root);
+    const tree = REVERSE_TREES.find(({ root }) => isWithinDomain(name, root) && name !== root);
     if (tree === undefined) return null;
     const { root, labelBits, radix, labels: most } = tree;
     const labels = name
@@ -163,7 +163,7 @@ export class Zone {
       .slice(0, bad < 0 ? most : Math.min(bad, most))
       .map((label) => Number.parseInt(label, radix));
     const address = addressOf(numbers, tree);
-    const network = this.#modules
+    const network = this.#deps
       .overlayNetworks()
       .find((one) => one.prefixLength <= labelBits * numbers.length && cidrContains(one, address));
     if (network === undefined) return null;
@@ -187,7 +187,7 @@ export class Zone {
       if (alias === undefined || at.some(({ type }) => type !== 'CNAME')) return at;
       chain.push({ owner, type: 'CNAME', data: alias.data, ...this.#common() } as ZoneRecord);
       owner = alias.data;
-      at = [...this.#modules.table.lookUp(alias.data.toLowerCase())];
+      at = [...this.#deps.table.lookUp(alias.data.toLowerCase())];
     }
     return [];
   }
@@ -221,7 +221,7 @@ export class Zone {
     const addressTypes: readonly RecordType[] = ['A', 'AAAA'];
     const found: ZoneRecord[] = [];
     for (const target of new Set(targets)) {
-      const entries = [...this.#modules.table.lookUp(target.toLowerCase())];
+      const entries = [...this.#deps.table.lookUp(target.toLowerCase())];
       for (const type of addressTypes) {
         for (const record of this.#recordsOf(entries, type, target)) found.push(record);
       }
@@ -250,11 +250,12 @@ export class Zone {
 
   #soa(owner: string | null): ZoneRecord {
     const { domain, ttlSeconds } = this.#options;
-    const below = (label: string): string => (domain === ROOT ? `${label}.` : `${label}.${domain}`);
+    const below = (label: string): string =>
+      domain === ROOT_DOMAIN ? `${label}.` : `${label}.${domain}`;
     const data = {
-      mname: owner === null || isWithin(owner, domain) ? below('ns') : owner,
+      mname: owner === null || isWithinDomain(owner, domain) ? below('ns') : owner,
       rname: below('hostmaster'),
-      serial: this.#modules.table.revision >>> 0,
+      serial: this.#deps.table.revision >>> 0,
       ...SOA_TIMERS,
       minimum: ttlSeconds,
     };

@@ -24,7 +24,7 @@ const V1_POOL_ID = 'weavepool';
  * `range` selects the whole subnet.
  * @throws {RequestError} `pool-invalid`
  */
-export function makePool(subnet: string, range: string, defaultSubnet: Cidr): AddressPool {
+export function createAddressPool(subnet: string, range: string, defaultSubnet: Cidr): AddressPool {
   const whole = subnet === '' ? defaultSubnet : parse('subnet', subnet);
   const part = range === '' ? whole : parse('IP range', range);
   if (part.prefixLength < whole.prefixLength || !cidrContains(whole, part.address)) {
@@ -44,7 +44,7 @@ export const poolId = ({ subnet, range }: AddressPool): string =>
 export function parsePoolId(id: string, defaultSubnet: Cidr): AddressPool {
   if (id === V1_POOL_ID) return { subnet: defaultSubnet, range: defaultSubnet };
   const [, subnet = '', range = ''] = /^weave-([\d./]+)-([\d./]+)$/.exec(id) ?? [];
-  if (subnet !== '') return makePool(subnet, range, defaultSubnet);
+  if (subnet !== '') return createAddressPool(subnet, range, defaultSubnet);
   throw new RequestError('pool-invalid', `Unrecognized pool ID: ${id.slice(0, 100)}`);
 }
 

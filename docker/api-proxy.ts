@@ -19,8 +19,8 @@ import { connect, createServer, type Socket } from 'node:net';
 import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.js';
 import { bindServer } from '../core/io/listen.js';
 import type { Logger } from '../core/log.js';
-import { parseExactly, stringifyExactly } from './json-digits.js';
-import type { Json } from './proxy-rules.js';
+import { parseLosslessJson, stringifyLosslessJson } from './lossless-json.js';
+import type { JsonObject } from './proxy-rules.js';
 
 /** Maximum size of a buffered body. Real container specifications are far smaller. */
 const MAX_BODY_BYTES = 16 * 1024 * 1024;
@@ -32,10 +32,10 @@ const CREATE = /^POST (?:\/v[\d.]+)?\/containers\/create[? ]/;
  * Rewrites a container creation request before it is sent to the engine.
  * @throws {WeaveError} To reject the request.
  */
-export type CreateHook = (body: Json, name: string) => Promise<PlannedContainer>;
+export type ContainerCreateHook = (body: JsonObject, name: string) => Promise<PlannedContainer>;
 
 export interface PlannedContainer {
-  readonly body: Json;
+  readonly body: JsonObject;
   /** Runs after the engine has created the container. If it throws, the container is removed. */
   readonly afterCreate: (id: string) => Promise<void>;
 }
@@ -48,7 +48,7 @@ interface EngineResponse {
 
 export class ApiProxy {
   readonly #engineSocket: string;
-  readonly #beforeCreate: CreateHook;
+  readonly #beforeCreate: ContainerCreateHook;
   readonly #log: Logger;
   readonly #server = createServer({ allowHalfOpen: true }, (client) => this.#accept(client));
   /**
@@ -63,7 +63,7 @@ export class ApiProxy {
    */
   readonly #clients = new Set<Socket>();
 
-  constructor(engineSocket: string, beforeCreate: CreateHook, log: Logger) {
+  constructor(engineSocket: string, beforeCreate: ContainerCreateHook, log: Logger) {
     this.#engineSocket = engineSocket;
     this.#beforeCreate = beforeCreate;
     this.#log = log;
@@ -133,7 +133,7 @@ export class ApiProxy {
       const name = new URL(request.url ?? '', 'http://localhost').searchParams.get('name') ?? '';
       // Forward invalid JSON unchanged, and let the engine reject it.
       const planned = body === null ? null : await this.#beforeCreate(body, name);
-      const sent = planned === null ? given : Buffer.from(stringifyExactly(planned.body));
+      const sent = planned === null ? given : Buffer.from(stringifyLosslessJson(planned.body));
       const engineResponse = await this.#callEngine('POST', request.url ?? '', sent);
       const id = parseObject(engineResponse.body)?.['Id'];
       if (engineResponse.status === 201 && planned !== null && typeof id === 'string') {
@@ -220,11 +220,11 @@ async function readBody(message: IncomingMessage): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-function parseObject(body: Buffer): Json | null {
+function parseObject(body: Buffer): JsonObject | null {
   try {
-    const value = parseExactly(body.toString('utf8'));
+    const value = parseLosslessJson(body.toString('utf8'));
     return typeof value === 'object' && value !== null && !Array.isArray(value)
-      ? (value as Json)
+      ? (value as JsonObject)
       : null;
   } catch {
     return null;

@@ -18,15 +18,15 @@ export const HOSTS_OPTION = 'works.weave.hosts';
 
 const VALUE = /^(\S+) (\/.*\/containers\/[0-9a-f]{64}\/hosts)$/;
 
-export interface OwnName {
+export interface ContainerHostsEntry {
   readonly name: string;
   readonly path: string;
 }
 
-export const formatHostsOption = ({ name, path }: OwnName): string => `${name} ${path}`;
+export const formatHostsOption = ({ name, path }: ContainerHostsEntry): string => `${name} ${path}`;
 
 /** Parses the value of `HOSTS_OPTION`. Returns null if it is missing or malformed. */
-export function parseHostsOption(value: unknown): OwnName | null {
+export function parseHostsOption(value: unknown): ContainerHostsEntry | null {
   const [, name, path] = VALUE.exec(typeof value === 'string' ? value : '') ?? [];
   return name === undefined || path === undefined ? null : { name, path };
 }
@@ -35,7 +35,7 @@ export function parseHostsOption(value: unknown): OwnName | null {
  * Returns the contents of an /etc/hosts file without the entries that map `name` to an address
  * outside the overlay. Loopback entries are kept.
  */
-export function withoutOthers(
+export function removeNonOverlayEntries(
   hostsFile: string,
   name: string,
   isOverlayAddress: (address: string) => boolean,

@@ -63,14 +63,14 @@ const inspection = z.object({
 
 export type DockerNetwork = z.infer<typeof network>;
 
-export interface NetworkPlan {
+export interface DockerNetworkSpec {
   readonly name: string;
   readonly driver: string;
   readonly subnet: string;
   readonly options: Readonly<Record<string, string>>;
 }
 
-export interface EndpointWishes {
+export interface EndpointSpec {
   /** The IPv4 address to assign, or null to allocate one. */
   readonly address?: string | null;
   /** Driver options, which the engine passes to the network driver on every container start. */
@@ -78,7 +78,7 @@ export interface EndpointWishes {
   readonly aliases?: readonly string[];
 }
 
-export interface ContainerCreation {
+export interface DockerContainerConfig {
   readonly id: string;
   readonly name: string;
   /** The path of the container's entry point. */
@@ -109,7 +109,7 @@ export class DockerEngines {
   /**
    * Reports whether Docker appears to be installed on this host. The engine may not be running yet.
    */
-  areExpected(): boolean {
+  isDockerInstalled(): boolean {
     const traces = [
       ...DOCKER_DIRECTORIES,
       ...this.#sockets.filter((path) => path.includes('docker')),
@@ -118,7 +118,7 @@ export class DockerEngines {
   }
 
   /** Returns the sockets of the Docker engines that are responding. */
-  present(): Promise<readonly string[]> {
+  responsiveSockets(): Promise<readonly string[]> {
     return this.#detectDocker(this.#sockets.filter((path) => isEngineAwake(path)));
   }
 
@@ -158,7 +158,7 @@ export class DockerEngines {
    * Creates a network. It is not an error if the network already exists.
    * @throws {WeaveError} `container-engine-failed`, with the engine's error message.
    */
-  async createNetwork(socket: string, plan: NetworkPlan): Promise<void> {
+  async createNetwork(socket: string, plan: DockerNetworkSpec): Promise<void> {
     const { name, driver, subnet, options } = plan;
     const json = {
       Name: name,
@@ -178,7 +178,7 @@ export class DockerEngines {
     socket: string,
     network: string,
     container: string,
-    { address = null, options = {}, aliases = [] }: EndpointWishes = {},
+    { address = null, options = {}, aliases = [] }: EndpointSpec = {},
   ): Promise<void> {
     await change(socket, 'POST', `/networks/${network}/connect`, {
       Container: container,
@@ -203,7 +203,7 @@ export class DockerEngines {
    * Returns the engine's data directory, such as /var/lib/docker.
    * @throws {WeaveError | ZodError} If the request fails or the response is malformed.
    */
-  async dataFolder(socket: string): Promise<string> {
+  async dataDirectory(socket: string): Promise<string> {
     return information.parse(await get(socket, '/info')).DockerRootDir;
   }
 
@@ -211,7 +211,7 @@ export class DockerEngines {
    * Resolves a container name or ID prefix to the full ID. Returns null if there is no such
    * container.
    */
-  async idOf(socket: string, container: string): Promise<string | null> {
+  async resolveContainerId(socket: string, container: string): Promise<string | null> {
     const response = await get(socket, `/containers/${encodeURIComponent(container)}/json`);
     const id = Object(response).Id;
     return typeof id === 'string' ? id : null;
@@ -234,9 +234,9 @@ export class DockerEngines {
    * Returns the running and stopped containers whose entry point is one of the given paths.
    * @throws {WeaveError} `container-engine-failed`
    */
-  async startedBy(programs: readonly string[]): Promise<readonly ContainerCreation[]> {
-    const found: ContainerCreation[] = [];
-    for (const socket of await this.present()) {
+  async findByEntryPoint(programs: readonly string[]): Promise<readonly DockerContainerConfig[]> {
+    const found: DockerContainerConfig[] = [];
+    for (const socket of await this.responsiveSockets()) {
       for (const { Id, Command } of commands.parse(
         await get(socket, '/containers/json?all=true'),
       )) {
@@ -260,7 +260,7 @@ export class DockerEngines {
 
   /** Returns a container's network aliases, keyed by network ID. */
   async aliases(container: string): Promise<ReadonlyMap<string, readonly string[]>> {
-    for (const socket of await this.present()) {
+    for (const socket of await this.responsiveSockets()) {
       const response = inspection.safeParse(await get(socket, `/containers/${container}/json`));
       const networks = Object.values(response.data?.NetworkSettings.Networks ?? {});
       if (response.success) {

@@ -9,26 +9,29 @@
 import type { Env } from '../core/env.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { editFile } from '../core/io/edit-file.js';
-import { offer } from '../core/io/optional-listeners.js';
+import { openOptionalListener } from '../core/io/optional-listeners.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../core/ip.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { HostNetwork } from '../host/host-network.js';
-import type { HostModules } from '../host/linux/host-modules.js';
+import type { HostDeps } from '../host/linux/host-modules.js';
 import type { AddressService } from '../workloads/addresses/address-service.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNaming } from '../workloads/names/options.js';
-import { addressOf } from '../workloads/names/workload-names.js';
-import type { BookRunner, WorkloadListener } from '../workloads/registry/book-runner.js';
-import type { Connector } from '../workloads/registry/connect.js';
+import { stripPrefixLength } from '../workloads/names/workload-names.js';
+import type { WorkloadConnector } from '../workloads/registry/connect.js';
 import type { ContainerEvent } from '../workloads/registry/engine-api.js';
+import type {
+  WorkloadListener,
+  WorkloadRegistryRunner,
+} from '../workloads/registry/registry-runner.js';
 import type { WorkloadStore } from '../workloads/registry/workload-store.js';
 import { DockerEngines } from './docker-engines.js';
 import { KernelEndpointLinks } from './endpoint-links.js';
 import { EngineNetworks, LOCAL_DRIVER } from './engine-networks.js';
 import { IpamDriver } from './ipam-driver.js';
 import { JoinedContainers } from './joined-containers.js';
-import { type Lease, Leases } from './leases.js';
-import { OriginalContainers } from './legacy/containers.js';
+import { type DockerLease, DockerLeases } from './leases.js';
+import { LegacyContainers } from './legacy/containers.js';
 import { NetworkDriver } from './network-driver.js';
 import type { DockerConfig, ProxyConfig } from './options.js';
 import type { PluginCounters } from './plugin-app.js';
@@ -48,9 +51,9 @@ export interface DockerServiceOptions {
 
 export interface DockerServiceDeps {
   readonly host: HostNetwork;
-  readonly hostModules: HostModules;
-  readonly connector: Connector;
-  readonly workloads: BookRunner;
+  readonly hostDeps: HostDeps;
+  readonly connector: WorkloadConnector;
+  readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /**
    * The socket of the "weave" driver, if it was opened early because the router is a managed
@@ -72,12 +75,12 @@ export class DockerService implements WorkloadListener {
   readonly #deps: DockerServiceDeps;
   readonly #engines: DockerEngines;
   readonly #links: KernelEndpointLinks;
-  readonly #leases: Leases;
+  readonly #leases: DockerLeases;
   readonly #ipam: IpamDriver;
   readonly #network: NetworkDriver;
   readonly #networks: EngineNetworks;
   readonly #joined: JoinedContainers;
-  readonly #legacyContainers: OriginalContainers;
+  readonly #legacyContainers: LegacyContainers;
   readonly #reconnections: Reconnections;
   readonly #queue = new SerialQueue();
   #listening: PluginSocket[] = [];
@@ -94,15 +97,19 @@ export class DockerService implements WorkloadListener {
     this.#options = options;
     this.#deps = deps;
     const { config, bridge, engineSockets } = options;
-    const { host, hostModules, connector, workloads, ipam, names } = deps;
+    const { host, hostDeps, connector, workloads, ipam, names } = deps;
     const workloadStore = deps.workloadStore.section(dockerSection);
     const { env } = deps;
     const onChange = (): void => workloadStore.touch();
-    this.#leases = new Leases(heldLeases(workloadStore.loaded.leases, ipam), env.clock, onChange);
+    this.#leases = new DockerLeases(
+      heldLeases(workloadStore.loaded.leases, ipam),
+      env.clock,
+      onChange,
+    );
     workloadStore.keep('leases', () => this.#leases.list().map(storedLease));
     const engines = new DockerEngines(engineSockets);
     this.#engines = engines;
-    this.#links = new KernelEndpointLinks(bridge, { ...hostModules, connector });
+    this.#links = new KernelEndpointLinks(bridge, { ...hostDeps, connector });
     this.#ipam = new IpamDriver({
       addresses: ipam,
       leases: this.#leases,
@@ -126,9 +133,9 @@ export class DockerService implements WorkloadListener {
       host,
       workloads,
       names,
-      twins: hostModules.twins,
+      twins: hostDeps.twins,
     });
-    this.#legacyContainers = new OriginalContainers(config.proxy?.isDefault ?? true, {
+    this.#legacyContainers = new LegacyContainers(config.proxy?.isDefault ?? true, {
       engines,
       workloads,
       env,
@@ -148,7 +155,7 @@ export class DockerService implements WorkloadListener {
       links: this.#links,
       editFile: (path, edit) => editFile(path, edit),
       networks: this.#networks,
-      twins: hostModules.twins,
+      twins: hostDeps.twins,
       env,
     });
   }
@@ -162,12 +169,12 @@ export class DockerService implements WorkloadListener {
     const { scheduler } = this.#deps.env;
     await this.#dropOrphanedLeases();
     const { managed } = this.#options.config;
-    if (managed !== null || this.#engines.areExpected()) await this.#serveAll();
+    if (managed !== null || this.#engines.isDockerInstalled()) await this.#serveAll();
     workloads.subscribe(this);
     const stops = [
       scheduler.every(CHECK_INTERVAL_MS, 'set up Docker containers', async () => {
-        if (this.#networks.hasLost()) await this.#prepareNetworks();
-        await this.#joined.settleAll();
+        if (this.#networks.takeDeletion()) await this.#prepareNetworks();
+        await this.#joined.setUpPending();
       }),
       scheduler.every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () =>
         this.#reconnections.retry(),
@@ -197,7 +204,7 @@ export class DockerService implements WorkloadListener {
     // Stop the periodic checks first, or they would recreate the default network.
     this.#isStopping = true;
     this.#stopChecks();
-    if (this.#isServing) await this.#networks.removeAll(await this.#engines.present());
+    if (this.#isServing) await this.#networks.removeAll(await this.#engines.responsiveSockets());
     await this.stop();
   }
 
@@ -212,15 +219,15 @@ export class DockerService implements WorkloadListener {
     if (isReleased === true) await this.#ipam.drop(address);
     if (endpoint == null || container == null) return null;
     const { network } = endpoint;
-    for (const socket of await this.#engines.present()) {
-      if ((await this.#engines.idOf(socket, container.id)) === null) continue;
+    for (const socket of await this.#engines.responsiveSockets()) {
+      if ((await this.#engines.resolveContainerId(socket, container.id)) === null) continue;
       const aliases = (await this.#engines.aliases(container.id)).get(network) ?? [];
       // Drop the lease after disconnecting, or the container would get the same address back.
       const release = (): Promise<void> => this.#ipam.drop(address);
       const plan = { engine: socket, container, network, aliases };
       await this.#reconnections.start(plan, release);
       const lease = this.#leases.list().findLast((one) => one.endpoint?.network === network);
-      await this.#joined.settleAll();
+      await this.#joined.setUpPending();
       return lease === undefined ? null : formatCidr(lease.cidr);
     }
     return null;
@@ -242,14 +249,14 @@ export class DockerService implements WorkloadListener {
       void this.handleContainersListed().catch((error) => this.#logFailure(error));
     };
     if (kind === 'started') {
-      void this.#joined.settleAll().catch((error) => this.#logFailure(error));
+      void this.#joined.setUpPending().catch((error) => this.#logFailure(error));
       // Containers created by the Weave Net 2 proxy block on every start until they are attached.
-      if (this.#deps.workloads.book.isDetached(id)) listAgain();
+      if (this.#deps.workloads.registry.isDetached(id)) listAgain();
     } else if (kind === 'destroyed') {
       void this.#ipam.forget(id).catch((error) => this.#logFailure(error));
       if (this.#legacyContainers.hasRouter) listAgain();
     } else if (kind === 'renamed') {
-      void this.#joined.settleAll(id).catch((error) => this.#logFailure(error));
+      void this.#joined.setUpPending(id).catch((error) => this.#logFailure(error));
       if (formerName === undefined) return;
       void this.#joined.rename(id, formerName).catch((error) => this.#logFailure(error));
     }
@@ -261,15 +268,15 @@ export class DockerService implements WorkloadListener {
    */
   async handleContainersListed(): Promise<void> {
     await this.#queue.run('engine', async () => {
-      const sockets = await this.#engines.present();
+      const sockets = await this.#engines.responsiveSockets();
       // During shutdown, the plugin's sockets may already belong to the next router process.
       if (this.#isStopping) return;
       if (sockets.length > 0 && !this.#isServing) await this.#serveAll();
-      else this.#proxy?.openToUsersOfEngine();
+      else this.#proxy?.copyEngineSocketPermissions();
       if (this.#isServing) await this.#networks.prepare(sockets);
       await this.#releaseMissed();
       // Only log a failure to adopt legacy containers, so that it does not affect other containers.
-      await this.#legacyContainers.follow().catch((error) => this.#logFailure(error));
+      await this.#legacyContainers.scan().catch((error) => this.#logFailure(error));
     });
   }
 
@@ -294,15 +301,19 @@ export class DockerService implements WorkloadListener {
     this.#hasTriedToServe = true;
     const serve = (path: string, scope: 'local' | 'global') => () => this.#serve(path, scope);
     if (meshSocket !== null) {
-      await offer('plugin-mesh-socket', serve(meshSocket, 'local'), this.#deps.env);
+      await openOptionalListener('plugin-mesh-socket', serve(meshSocket, 'local'), this.#deps.env);
     }
     if (globalSocket !== null) {
-      await offer('plugin-socket', serve(globalSocket, 'global'), this.#deps.env);
+      await openOptionalListener('plugin-socket', serve(globalSocket, 'global'), this.#deps.env);
     }
     const { ipam } = this.#deps;
     if (proxy === null || meshSocket === null || ipam === null) return;
     if (this.#options.engineSockets.length === 0) return;
-    await offer('proxy', () => this.#startProxy(proxy, ipam.defaultSubnet), this.#deps.env);
+    await openOptionalListener(
+      'proxy',
+      () => this.#startProxy(proxy, ipam.defaultSubnet),
+      this.#deps.env,
+    );
   }
 
   async #startProxy(proxy: ProxyConfig, defaultSubnet: Cidr): Promise<void> {
@@ -312,7 +323,7 @@ export class DockerService implements WorkloadListener {
       throw new WeaveError('plugin-missing', 'the Docker network plugin is not running');
     const { engineSockets, naming } = this.#options;
     const { names, workloads, env } = this.#deps;
-    const [present] = await this.#engines.present();
+    const [present] = await this.#engines.responsiveSockets();
     const service = new ProxyService(proxy, present ?? (engineSockets[0] as string), {
       engines: this.#engines,
       workloads,
@@ -345,7 +356,7 @@ export class DockerService implements WorkloadListener {
 
   async #prepareNetworks(): Promise<void> {
     await this.#queue.run('engine', async () => {
-      await this.#networks.prepare(await this.#engines.present());
+      await this.#networks.prepare(await this.#engines.responsiveSockets());
     });
   }
 
@@ -358,7 +369,7 @@ export class DockerService implements WorkloadListener {
     const known = this.#leases.list().filter(({ container }) => container !== null);
     if (known.length === 0) return;
     const attachments = await host.attachments();
-    const present = new Set(attachments.flatMap(({ cidrs }) => cidrs.map(addressOf)));
+    const present = new Set(attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength)));
     for (const { cidr, container, endpoint, isReleased } of known) {
       const { address } = cidr;
       const state = workloads.containerState(container?.id ?? '', container?.engine);
@@ -370,7 +381,7 @@ export class DockerService implements WorkloadListener {
     }
   }
 
-  #removeNames({ container, cidr }: Lease): void {
+  #removeNames({ container, cidr }: DockerLease): void {
     if (container === null) return;
     this.#deps.names?.workloadDetached(container.id, [formatCidr(cidr)]);
   }
@@ -398,7 +409,7 @@ const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null)
     .map((lease) => ({ ...lease, cidr: parseCidr(lease.cidr) }))
     .filter(({ cidr: { address } }) => ipam === null || ipam.runner.holderOf(address) === address);
 
-const storedLease = ({ takenMs: _, cidr, ...lease }: Lease): StoredLease => ({
+const storedLease = ({ takenMs: _, cidr, ...lease }: DockerLease): StoredLease => ({
   ...lease,
   cidr: formatCidr(cidr),
 });

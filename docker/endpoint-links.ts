@@ -5,11 +5,11 @@
 import { INTERFACE_PREFIX } from '../api/host-resources.js';
 import { parseCidr } from '../core/ip.js';
 import { parseMac } from '../core/mac.js';
-import { neighbourSettings } from '../host/bridge/sysctls.js';
-import type { HostModules } from '../host/linux/host-modules.js';
+import { neighbourSysctls } from '../host/bridge/sysctls.js';
+import type { HostDeps } from '../host/linux/host-modules.js';
 import { ENDPOINT_PORT_PREFIXES } from '../host/linux/interface-names.js';
 import type { Attachment } from '../host/linux/link-state.js';
-import type { Connector } from '../workloads/registry/connect.js';
+import type { WorkloadConnector } from '../workloads/registry/connect.js';
 import type { EndpointLinks } from './network-driver.js';
 
 /** The number of characters of an endpoint ID that are used in an interface name. */
@@ -20,8 +20,8 @@ const ID_CHARS = 8;
 const [PORT_PREFIX, LEGACY_PORT_PREFIX] = ENDPOINT_PORT_PREFIXES;
 const LEGACY_ID_CHARS = 9;
 
-type EndpointLinksDeps = Pick<HostModules, 'ip' | 'netns' | 'sysctl'> & {
-  readonly connector: Connector;
+type EndpointLinksDeps = Pick<HostDeps, 'ip' | 'netns' | 'sysctl'> & {
+  readonly connector: WorkloadConnector;
 };
 
 export class KernelEndpointLinks implements EndpointLinks {
@@ -83,7 +83,7 @@ export class KernelEndpointLinks implements EndpointLinks {
     ip.change(netns.host, [{ setLink: portName, alias }]);
     const inside = netns.open(netnsPath);
     try {
-      sysctl.writeAll(inside, neighbourSettings(interfaceName, cidrs.map(parseCidr)));
+      sysctl.writeAll(inside, neighbourSysctls(interfaceName, cidrs.map(parseCidr)));
       await netns.announce(inside, interfaceName);
     } finally {
       inside.close();

@@ -7,8 +7,8 @@ import { errorCode, errorText } from '../core/errors.js';
 import type { DockerEngines, DockerNetwork } from './docker-engines.js';
 import {
   MULTICAST_OPTION,
-  type NetworkOptions,
   type NetworkSettings,
+  type NetworkSettingsStore,
   parseNetworkOptions,
 } from './network-driver.js';
 import type { DockerConfig } from './options.js';
@@ -36,7 +36,7 @@ export interface EngineNetworksDeps {
   readonly env: Env;
 }
 
-export class EngineNetworks implements NetworkOptions {
+export class EngineNetworks implements NetworkSettingsStore {
   readonly #options: EngineNetworksOptions;
   readonly #deps: EngineNetworksDeps;
   /** Settings by network ID. BOUNDED by the number of networks in the engines. */
@@ -79,7 +79,7 @@ export class EngineNetworks implements NetworkOptions {
   }
 
   /** Returns true once after a network deletion, when the engine has had time to complete it. */
-  hasLost(): boolean {
+  takeDeletion(): boolean {
     const { clock } = this.#deps.env;
     if (this.#removedAtMs === null || clock.nowMs() - this.#removedAtMs < REMOVAL_MS) return false;
     this.#removedAtMs = null;

@@ -24,7 +24,9 @@ export interface DockerFeatureConfig {
  * The Docker feature. `start` is a separate step, because an engine calls the plugin as soon as its
  * socket exists.
  */
-export interface Docker extends Feature, Pick<DockerService, 'start' | 'discard' | 'renumber'> {}
+export interface DockerFeature
+  extends Feature,
+    Pick<DockerService, 'start' | 'discard' | 'renumber'> {}
 
 export interface ManagedPluginSocket extends Feature {
   readonly socket: PluginSocket;
@@ -56,7 +58,7 @@ export async function preloadDocker({ engineSockets }: DockerFeatureConfig): Pro
 export async function createDocker(
   { docker: config, bridge, engineSockets, dns }: DockerFeatureConfig,
   deps: DockerServiceDeps,
-): Promise<Docker | null> {
+): Promise<DockerFeature | null> {
   if (engineSockets.length === 0 && config.managed === null) return null;
   const { DockerService } = await import('./docker-service.js');
   const naming = dns?.naming ?? null;

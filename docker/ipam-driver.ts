@@ -13,14 +13,14 @@ import { type Cidr, cidrContains, formatCidr, type Ip, isIpv6, parseIp } from '.
 import { SerialQueue } from '../core/serial-queue.js';
 import { ANONYMOUS_IDENT, EXPOSE_IDENT } from '../ipam/interfaces.js';
 import type { IpamRunner } from '../ipam/io/runner.js';
-import { type AddressPool, makePool, parsePoolId, poolId } from './address-pool.js';
-import type { Lease, Leases } from './leases.js';
+import { type AddressPool, createAddressPool, parsePoolId, poolId } from './address-pool.js';
+import type { DockerLease, DockerLeases } from './leases.js';
 
 /**
  * The subset of the allocator that the IPAM driver uses. Each address is recorded with the address
  * itself as its owner ID.
  */
-export interface EngineAddresses {
+export interface DockerAddressAllocator {
   readonly defaultSubnet: Cidr;
   readonly runner: Pick<IpamRunner, 'allocate' | 'claim' | 'explain' | 'free' | 'holderOf'>;
 }
@@ -29,8 +29,8 @@ const ANONYMOUS_OWNER = { ident: ANONYMOUS_IDENT, watched: false };
 
 export interface IpamDriverDeps {
   /** The address allocator, or null if IPAM is disabled. */
-  readonly addresses: EngineAddresses | null;
-  readonly leases: Leases;
+  readonly addresses: DockerAddressAllocator | null;
+  readonly leases: DockerLeases;
   /**
    * Returns the subset of the given container IDs that an engine is currently starting, or null if
    * no engine responds.
@@ -41,7 +41,7 @@ export interface IpamDriverDeps {
   /** Returns a signal that aborts after the given time. */
   readonly after: (ms: number) => AbortSignal;
   /** Called when a container stops using an address. */
-  readonly onReleased: (lease: Lease) => void;
+  readonly onReleased: (lease: DockerLease) => void;
   readonly env: Env;
 }
 
@@ -91,7 +91,7 @@ export class IpamDriver {
         "IPv6 pools are not supported; create the network without --ipv6, because each container's IPv6 address is derived from its IPv4 address";
       throw new RequestError('pool-invalid', text);
     }
-    const pool = makePool(Pool, SubPool, this.#addresses.defaultSubnet);
+    const pool = createAddressPool(Pool, SubPool, this.#addresses.defaultSubnet);
     const subnet = formatCidr(pool.subnet);
     // The overlay has no gateway. Return the subnet address as a placeholder, because the engine
     // would otherwise allocate a gateway address.
@@ -184,7 +184,7 @@ export class IpamDriver {
     });
   }
 
-  get #addresses(): EngineAddresses {
+  get #addresses(): DockerAddressAllocator {
     const { addresses } = this.#deps;
     if (addresses !== null) return addresses;
     throw new RequestError(
@@ -237,7 +237,7 @@ export class IpamDriver {
    * does not identify the container, so this looks for a stopped container that the engine is
    * starting. Containers that start concurrently may swap addresses.
    */
-  async #findPrevious(range: Cidr): Promise<Lease | null> {
+  async #findPrevious(range: Cidr): Promise<DockerLease | null> {
     const { leases, findStarting } = this.#deps;
     const stopped = leases.released(range).slice(-MAX_INSPECTED);
     const ids = stopped.flatMap(({ container }) => container?.id ?? []);

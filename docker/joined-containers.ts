@@ -5,24 +5,24 @@
 import { isContainerId } from '../core/containers.js';
 import { parseHostName } from '../core/domain-name.js';
 import { formatCidr } from '../core/ip.js';
-import type { Ipv6Twins } from '../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
 import { SerialQueue } from '../core/serial-queue.js';
 import type { HostNetwork } from '../host/host-network.js';
 import type { Attachment } from '../host/linux/link-state.js';
 import type { NameService } from '../workloads/names/name-service.js';
-import type { BookRunner } from '../workloads/registry/book-runner.js';
+import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
 import type { DockerEngines } from './docker-engines.js';
 import { type KernelEndpointLinks, portName } from './endpoint-links.js';
-import type { Lease, LeasedContainer, Leases } from './leases.js';
+import type { DockerLease, DockerLeases, LeasedContainer } from './leases.js';
 
 export interface JoinedContainersDeps {
-  readonly engines: Pick<DockerEngines, 'present' | 'network' | 'aliases'>;
-  readonly leases: Leases;
+  readonly engines: Pick<DockerEngines, 'responsiveSockets' | 'network' | 'aliases'>;
+  readonly leases: DockerLeases;
   readonly links: Pick<KernelEndpointLinks, 'complete'>;
   readonly host: Pick<HostNetwork, 'attachments'>;
-  readonly twins: Ipv6Twins;
-  readonly workloads: Pick<BookRunner, 'expect' | 'containerState'> & {
-    readonly book: Pick<BookRunner['book'], 'ports' | 'isAttached' | 'wishOf'>;
+  readonly twins: Ipv6Mapping;
+  readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'containerState'> & {
+    readonly registry: Pick<WorkloadRegistryRunner['registry'], 'ports' | 'isAttached' | 'getSpec'>;
   };
   /** The name service, or null if DNS is disabled. */
   readonly names: Pick<NameService, 'workloadAttached'> | null;
@@ -43,12 +43,12 @@ export class JoinedContainers {
    * Sets up the containers that have joined a network since the last call.
    * @param renamed The ID of a renamed container, which is set up again.
    */
-  async settleAll(renamed: string | null = null): Promise<void> {
+  async setUpPending(renamed: string | null = null): Promise<void> {
     await this.#queue.run('', async () => {
       const { engines, host } = this.#deps;
       const pending = this.#pendingLeases(renamed);
       const networks = new Set(pending.flatMap(({ endpoint }) => endpoint?.network ?? []));
-      for (const socket of networks.size > 0 ? await engines.present() : []) {
+      for (const socket of networks.size > 0 ? await engines.responsiveSockets() : []) {
         for (const network of networks) {
           const found = await engines.network(socket, network);
           const attachments = await host.attachments();
@@ -65,7 +65,7 @@ export class JoinedContainers {
   }
 
   /** Returns the leases whose container has joined the network but has not been set up yet. */
-  #pendingLeases(renamed: string | null): Lease[] {
+  #pendingLeases(renamed: string | null): DockerLease[] {
     const used = this.#deps.leases.list().filter(({ endpoint }) => endpoint !== null);
     const before = this.#configured;
     this.#configured = new Set(
@@ -80,7 +80,7 @@ export class JoinedContainers {
   }
 
   async #setUp(
-    lease: Lease,
+    lease: DockerLease,
     container: LeasedContainer,
     attachments: readonly Attachment[],
   ): Promise<void> {
@@ -113,7 +113,7 @@ export class JoinedContainers {
    * addresses.
    */
   #configuredCidrs({ cidrs }: Attachment, given: readonly string[]): readonly string[] {
-    return this.#deps.twins.completeTexts(given).filter((cidr) => cidrs.includes(cidr));
+    return this.#deps.twins.withDerivedStrings(given).filter((cidr) => cidrs.includes(cidr));
   }
 
   /**
@@ -122,18 +122,18 @@ export class JoinedContainers {
    */
   #registerPort(id: string, port: string, attachments: readonly Attachment[]): void {
     const { workloads } = this.#deps;
-    const owners = workloads.book.ports();
+    const owners = workloads.registry.ports();
     const hasPort = attachments.some(({ portName }) => owners.get(portName) === id);
-    if (!hasPort || !workloads.book.isAttached(id)) workloads.expect(id, port);
+    if (!hasPort || !workloads.registry.isAttached(id)) workloads.expect(id, port);
   }
 
   /** Updates the DNS names of a renamed container that was attached with `weave attach`. */
   async rename(id: string, formerName: string): Promise<void> {
     const { names, workloads, host } = this.#deps;
     await this.#queue.run('', async () => {
-      const spec = workloads.book.wishOf(id);
+      const spec = workloads.registry.getSpec(id);
       if (spec === null || workloads.containerState(id) !== 'running') return;
-      const ports = workloads.book.ports();
+      const ports = workloads.registry.ports();
       const attachment = (await host.attachments()).find(
         ({ portName }) => ports.get(portName) === id,
       );

@@ -18,7 +18,7 @@ import { type Cidr, cidrContains, type Ip } from '../core/ip.js';
 const SET_UP_MS = 60_000;
 
 /** A Docker endpoint, which is a container's interface on one network. */
-export interface Endpoint {
+export interface DockerEndpoint {
   readonly id: string;
   readonly network: string;
   /**
@@ -38,14 +38,14 @@ export interface LeasedContainer {
   readonly engine: string;
 }
 
-export interface Lease {
+export interface DockerLease {
   readonly cidr: Cidr;
   readonly isReleased: boolean;
   /**
    * The endpoint that uses the address. Null if there is none yet, or if the address belongs to the
    * network itself.
    */
-  readonly endpoint: Endpoint | null;
+  readonly endpoint: DockerEndpoint | null;
   /** The container that uses or last used the address, or null if unknown. */
   readonly container: LeasedContainer | null;
   /**
@@ -60,13 +60,13 @@ export interface Lease {
   readonly takenMs: number;
 }
 
-export class Leases {
+export class DockerLeases {
   /** Leases by address, least recently changed first. BOUNDED by the size of the address range. */
-  readonly #leases = new Map<Ip, Lease>();
+  readonly #leases = new Map<Ip, DockerLease>();
   readonly #clock: Clock;
   readonly #onChange: () => void;
 
-  constructor(stored: readonly Omit<Lease, 'takenMs'>[], clock: Clock, onChange: () => void) {
+  constructor(stored: readonly Omit<DockerLease, 'takenMs'>[], clock: Clock, onChange: () => void) {
     for (const lease of stored) {
       this.#leases.set(lease.cidr.address, { ...lease, takenMs: Number.NEGATIVE_INFINITY });
     }
@@ -74,22 +74,22 @@ export class Leases {
     this.#onChange = onChange;
   }
 
-  list(): readonly Lease[] {
+  list(): readonly DockerLease[] {
     return [...this.#leases.values()];
   }
 
-  at(address: Ip): Lease | null {
+  at(address: Ip): DockerLease | null {
     return this.#leases.get(address) ?? null;
   }
 
-  ofEndpoint(id: string): Lease | null {
+  findByEndpoint(id: string): DockerLease | null {
     return this.list().find(({ endpoint }) => endpoint?.id === id) ?? null;
   }
 
   /**
    * Returns the leases in `range` that are reserved for stopped containers, oldest release first.
    */
-  released(range: Cidr): readonly Lease[] {
+  released(range: Cidr): readonly DockerLease[] {
     return this.list().filter(
       ({ isReleased, cidr }) => isReleased && cidrContains(range, cidr.address),
     );
@@ -109,7 +109,7 @@ export class Leases {
   }
 
   /** Updates the given fields of a lease, if the lease exists. */
-  update(address: Ip, change: Partial<Omit<Lease, 'cidr'>>): void {
+  update(address: Ip, change: Partial<Omit<DockerLease, 'cidr'>>): void {
     const lease = this.at(address);
     if (lease !== null) this.#set({ ...lease, ...change });
   }
@@ -118,7 +118,7 @@ export class Leases {
     if (this.#leases.delete(address)) this.#onChange();
   }
 
-  #set(lease: Lease): void {
+  #set(lease: DockerLease): void {
     this.#leases.delete(lease.cidr.address);
     this.#leases.set(lease.cidr.address, lease);
     this.#onChange();

@@ -10,19 +10,19 @@
 import type { Env } from '../core/env.js';
 import { errorText, RequestError } from '../core/errors.js';
 import { type Cidr, formatCidr, parseCidr } from '../core/ip.js';
-import type { Ipv6Twins } from '../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../core/ipv6-mapping.js';
 import { IPV6_MIN_MTU } from '../core/limits.js';
 import { MIN_BRIDGE_MTU } from '../host/bridge/bridge-plan.js';
-import { HOSTS_OPTION, parseHostsOption, withoutOthers } from './container-etc-hosts.js';
+import { HOSTS_OPTION, parseHostsOption, removeNonOverlayEntries } from './container-etc-hosts.js';
 import type { IpamDriver } from './ipam-driver.js';
-import type { Endpoint, Leases } from './leases.js';
+import type { DockerEndpoint, DockerLeases } from './leases.js';
 
 export interface NetworkDriverDeps {
-  readonly leases: Leases;
+  readonly leases: DockerLeases;
   readonly ipam: Pick<IpamDriver, 'useForeign' | 'release'>;
   readonly links: EndpointLinks;
-  readonly networks: NetworkOptions;
-  readonly twins: Ipv6Twins;
+  readonly networks: NetworkSettingsStore;
+  readonly twins: Ipv6Mapping;
   /**
    * Edits a file on the host in place.
    * @throws {Error} If the file cannot be read or written.
@@ -53,7 +53,7 @@ export interface NetworkSettings {
 }
 
 /** Stores the user's settings for each Docker network. */
-export interface NetworkOptions {
+export interface NetworkSettingsStore {
   /** Returns a network's settings, or null if the network is unknown. */
   get(network: string): NetworkSettings | null;
   set(network: string, settings: NetworkSettings): void;
@@ -145,7 +145,7 @@ export class NetworkDriver {
         });
         this.#fixEtcHosts(options[HOSTS_OPTION]);
       }
-      const derivedIpv6 = cidr && (mtu === null || mtu >= IPV6_MIN_MTU) ? twins.of(cidr) : null;
+      const derivedIpv6 = cidr && (mtu === null || mtu >= IPV6_MIN_MTU) ? twins.toIpv6(cidr) : null;
       // Return only the fields that the request left empty. The engine rejects a response that
       // repeats its own values.
       return {
@@ -164,7 +164,7 @@ export class NetworkDriver {
   async deleteEndpoint(id: string): Promise<void> {
     const { leases, ipam, links } = this.#deps;
     await links.remove(id);
-    const lease = leases.ofEndpoint(id);
+    const lease = leases.findByEndpoint(id);
     if (lease === null) return;
     if (lease.isForeign) await ipam.release(lease.cidr.address);
     else leases.update(lease.cidr.address, { endpoint: null });
@@ -205,11 +205,11 @@ export class NetworkDriver {
     if (own === null) return;
     const { leases, editFile, twins } = this.#deps;
     const { log } = this.#deps.env;
-    const leased = twins.complete(leases.list().map(({ cidr }) => cidr));
+    const leased = twins.withDerived(leases.list().map(({ cidr }) => cidr));
     const overlayAddresses = new Set<string>(leased.map(({ address }) => address));
     try {
       editFile(own.path, (text) =>
-        withoutOthers(text, own.name, (address) => overlayAddresses.has(address)),
+        removeNonOverlayEntries(text, own.name, (address) => overlayAddresses.has(address)),
       );
     } catch (error) {
       log.warn(
@@ -222,9 +222,9 @@ export class NetworkDriver {
     }
   }
 
-  #updateEndpoint(id: string, change: Partial<Endpoint>): void {
+  #updateEndpoint(id: string, change: Partial<DockerEndpoint>): void {
     const { leases } = this.#deps;
-    const lease = leases.ofEndpoint(id);
+    const lease = leases.findByEndpoint(id);
     if (lease?.endpoint == null) return;
     leases.update(lease.cidr.address, { endpoint: { ...lease.endpoint, ...change } });
   }

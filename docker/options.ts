@@ -6,7 +6,14 @@
 import { PLUGIN_SOCKETS } from '../api/host-resources.js';
 import { DEFAULT_ENGINE_SOCKETS } from '../core/containers.js';
 import { isSocketPath } from '../core/listen-address.js';
-import { flag, listOf, socketPath, text, type ValuesOf, value } from '../core/option-spec.js';
+import {
+  flagOption,
+  listOf,
+  type ParsedOptions,
+  parsedString,
+  socketPath,
+  valueOption,
+} from '../core/option-spec.js';
 import { isInterfaceName } from '../host/linux/interface-names.js';
 
 /**
@@ -22,7 +29,7 @@ const engineSockets = listOf('Unix sockets like unix:///var/run/docker.sock', (i
 
 const bridges = listOf('interface names', (item) => (isInterfaceName(item) ? item : undefined));
 
-const proxySocket = text(
+const proxySocket = parsedString(
   'a Unix socket like unix:///run/weave/docker.sock (the proxy does not listen on TCP)',
   (value) => {
     const path = value.replace(/^unix:\/\//, '');
@@ -31,49 +38,51 @@ const proxySocket = text(
 );
 
 export const dockerOptions = {
-  'docker-api': value(
+  'docker-api': valueOption(
     engineSockets,
     'Unix sockets of container engines (empty to disable)',
     DEFAULT_ENGINE_SOCKETS.map((path) => `unix://${path}`).join(','),
   ),
-  'docker-bridge': value(
+  'docker-bridge': valueOption(
     bridges,
     "names of Docker's bridges, if they differ from the defaults",
     '',
     'DOCKER_BRIDGE',
   ),
   plugin: {
-    ...flag('serve the Docker network plugin if Docker is installed (--plugin=false to disable)'),
+    ...flagOption(
+      'serve the Docker network plugin if Docker is installed (--plugin=false to disable)',
+    ),
     default: 'true',
   },
   // Docker discovers plugins by their socket files, and names each driver after its file.
-  'plugin-mesh-socket': value(
+  'plugin-mesh-socket': valueOption(
     socketPath,
     'socket of the "weavemesh" driver; Docker names the driver after this file (empty to disable)',
     PLUGIN_SOCKETS.mesh,
   ),
-  'plugin-socket': value(
+  'plugin-socket': valueOption(
     socketPath,
     'socket of the "weave" driver, which requires a Docker cluster store (empty to disable)',
     PLUGIN_SOCKETS.network,
   ),
-  'plugin-v2': flag('run as a Docker managed plugin, for swarm mode'),
-  'plugin-v2-multicast': flag("enable multicast on the managed plugin's networks"),
+  'plugin-v2': flagOption('run as a Docker managed plugin, for swarm mode'),
+  'plugin-v2-multicast': flagOption("enable multicast on the managed plugin's networks"),
   proxy: {
-    ...flag('serve the Docker API proxy if Docker is installed (--proxy=false to disable)'),
+    ...flagOption('serve the Docker API proxy if Docker is installed (--proxy=false to disable)'),
     default: 'true',
   },
-  H: value(
+  H: valueOption(
     proxySocket,
     'socket on which the Docker API proxy listens',
     `unix://${DEFAULT_PROXY_SOCKET}`,
   ),
-  'no-default-ipalloc': flag(
+  'no-default-ipalloc': flagOption(
     'make the Docker API proxy attach only containers that set WEAVE_CIDR',
   ),
 };
 
-type DockerValues = ValuesOf<typeof dockerOptions>;
+type DockerValues = ParsedOptions<typeof dockerOptions>;
 export type DockerConfig = ReturnType<typeof buildDockerConfig>;
 export type ProxyConfig = NonNullable<DockerConfig['proxy']>;
 

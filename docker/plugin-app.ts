@@ -7,7 +7,7 @@ import type { RequestListener } from 'node:http';
 import { z } from 'zod';
 import { MAX_BODY_BYTES } from '../api/limits.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../core/errors.js';
-import { answerRoutes, type HttpRoute, send } from '../core/io/http-routes.js';
+import { createRequestListener, type HttpRoute, sendResponse } from '../core/io/http-routes.js';
 import type { Logger } from '../core/log.js';
 import type { IpamDriver } from './ipam-driver.js';
 import type { NetworkDriver } from './network-driver.js';
@@ -163,7 +163,7 @@ function parseBody(text: string): unknown {
 }
 
 /** Creates the HTTP request listener that serves the plugin protocol. */
-export function answerEngine(
+export function createPluginListener(
   { scope }: PluginServerOptions,
   { network, ipam, counters, log }: PluginServerDeps,
 ): RequestListener {
@@ -179,16 +179,16 @@ export function answerEngine(
       path,
       handle: async ({ body }, response) => {
         counters['docker-requests'] += 1;
-        send(response, 200, CONTENT_TYPE, JSON.stringify(await handle(body)));
+        sendResponse(response, 200, CONTENT_TYPE, JSON.stringify(await handle(body)));
       },
     }),
   );
-  return answerRoutes({
+  return createRequestListener({
     routes,
     maxBodyBytes: MAX_BODY_BYTES,
     parseBody,
     onUnknown: (_path, _isKnown, response) =>
-      send(response, 404, 'text/plain', '404 page not found\n'),
+      sendResponse(response, 404, 'text/plain', '404 page not found\n'),
     onError: (error, request, response) => {
       counters['docker-request-failures'] += 1;
       const isExpected = error instanceof WeaveError;
@@ -196,7 +196,7 @@ export function answerEngine(
       if (isExpected) log.warn('rejected a Docker plugin request', fields);
       else log.error('Docker plugin request failed', fields);
       const answer = JSON.stringify({ Err: errorText(error) });
-      send(response, isExpected ? 400 : 500, CONTENT_TYPE, answer);
+      sendResponse(response, isExpected ? 400 : 500, CONTENT_TYPE, answer);
     },
   });
 }

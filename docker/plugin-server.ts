@@ -4,9 +4,9 @@
  */
 import { EventEmitter, once } from 'node:events';
 import type { RequestListener } from 'node:http';
-import { type Listening, listen } from '../core/io/listen.js';
+import { type HttpListener, listen } from '../core/io/listen.js';
 import {
-  answerEngine,
+  createPluginListener,
   type PluginCounters,
   type PluginServerDeps,
   type PluginServerOptions,
@@ -19,7 +19,7 @@ import {
 export class PluginSocket {
   readonly #requests = new EventEmitter();
   #handle: RequestListener | null = null;
-  #listening: Listening | null = null;
+  #listening: HttpListener | null = null;
   #counters: PluginCounters | null = null;
 
   /**
@@ -40,7 +40,7 @@ export class PluginSocket {
 
   serve(options: PluginServerOptions, deps: PluginServerDeps): void {
     this.#counters = deps.counters;
-    this.#handle = answerEngine(options, deps);
+    this.#handle = createPluginListener(options, deps);
     this.#requests.emit('ready');
   }
 

@@ -5,14 +5,14 @@
  * Source: docs/reference/docker.md 3 "Which containers", "Create".
  */
 
-import { type Cidr, formatCidr, isIpv6, networkOf, overlaps } from '../core/ip.js';
+import { type Cidr, cidrsOverlap, formatCidr, isIpv6, networkOf } from '../core/ip.js';
 import { toIpv4Cidr } from '../core/ipv4.js';
 import { isSubnet } from '../ipam/space/range.js';
 import { parseAddressArguments } from '../workloads/addresses/address-arguments.js';
 import { replaceAllGo } from '../workloads/names/go-regexp.js';
 import type { ContainerNaming } from '../workloads/names/options.js';
 
-export type Json = Readonly<Record<string, unknown>>;
+export type JsonObject = Readonly<Record<string, unknown>>;
 
 export interface ProxyRules {
   /** Whether containers that don't set WEAVE_CIDR are attached. */
@@ -31,7 +31,7 @@ export interface ProxyRules {
 }
 
 /** A Docker network to which a new container is connected. */
-export interface Connection {
+export interface DockerNetworkAttachment {
   readonly network: string;
   /** The subnet to use if the network has to be created, or null for the default subnet. */
   readonly subnet: string | null;
@@ -39,9 +39,9 @@ export interface Connection {
   readonly address: string | null;
 }
 
-export interface CreatePlan {
-  readonly body: Json;
-  readonly connections: readonly Connection[];
+export interface ContainerCreatePlan {
+  readonly body: JsonObject;
+  readonly connections: readonly DockerNetworkAttachment[];
   /**
    * Addresses that cannot be assigned through a Docker network. They are attached after the
    * container starts.
@@ -66,9 +66,13 @@ const MAX_PREFIX = 30;
  * @param name The container's name, or an empty string if the engine will generate one.
  * @throws {WeaveError} If WEAVE_CIDR is invalid.
  */
-export function planCreate(body: Json, name: string, rules: ProxyRules): CreatePlan | null {
+export function planContainerCreate(
+  body: JsonObject,
+  name: string,
+  rules: ProxyRules,
+): ContainerCreatePlan | null {
   const mode = text(object(body['HostConfig'])['NetworkMode']);
-  const addressArgs = wantedAddresses(texts(body['Env']), mode, rules.isDefault);
+  const addressArgs = parseWeaveCidrVariable(texts(body['Env']), mode, rules.isDefault);
   if (addressArgs === null) return null;
   const { connections, later } = planConnections(addressArgs, mode, rules.defaultSubnet);
   return { body: withNames(body, name, rules), connections, later };
@@ -79,7 +83,7 @@ export function planCreate(body: Json, name: string, rules: ProxyRules): CreateP
  * Returns null if the container should not be attached.
  * @param mode The container's Docker network mode.
  */
-export function wantedAddresses(
+export function parseWeaveCidrVariable(
   env: readonly string[],
   mode: string,
   isDefault: boolean,
@@ -92,7 +96,7 @@ export function wantedAddresses(
 }
 
 function planConnections(addressArgs: readonly string[], mode: string, defaultSubnet: Cidr) {
-  const connections: Connection[] = [];
+  const connections: DockerNetworkAttachment[] = [];
   const subnets: Cidr[] = [];
   const later: string[] = [];
   for (const argument of parseAddressArguments(addressArgs)) {
@@ -105,7 +109,7 @@ function planConnections(addressArgs: readonly string[], mode: string, defaultSu
     const isPossible =
       !isIpv6(subnet.address) && isSubnet(toIpv4Cidr(subnet)) && subnet.prefixLength <= MAX_PREFIX;
     // Docker cannot connect a container to networks with overlapping subnets.
-    const isFree = !subnets.some((other) => overlaps(subnet, other));
+    const isFree = !subnets.some((other) => cidrsOverlap(subnet, other));
     if (mode === NO_NETWORK || !isPossible || !isFree) {
       later.push(isAny ? `net:${shown}` : formatCidr(argument.cidr));
       continue;
@@ -117,7 +121,7 @@ function planConnections(addressArgs: readonly string[], mode: string, defaultSu
   return { connections, later };
 }
 
-function withNames(body: Json, name: string, rules: ProxyRules): Json {
+function withNames(body: JsonObject, name: string, rules: ProxyRules): JsonObject {
   const { dns } = rules;
   if (dns === null) return body;
   const { label, match, replacement } = dns.naming;
@@ -137,7 +141,7 @@ function withNames(body: Json, name: string, rules: ProxyRules): Json {
  * Returns the fully qualified hostname for a container creation request, or null if the user mapped
  * that name with `--add-host`. As in Docker, the hostname defaults to the short container ID.
  */
-export function ownNameOf(body: Json, id: string): string | null {
+export function containerFqdn(body: JsonObject, id: string): string | null {
   const host = text(body['Hostname']) || id.slice(0, 12);
   const name = [host, text(body['Domainname'])].filter((part) => part !== '').join('.');
   const given = texts(object(body['HostConfig'])['ExtraHosts']);
@@ -151,7 +155,7 @@ export function ownNameOf(body: Json, id: string): string | null {
  * Adds the router's DNS server to a container's HostConfig. The search domain is set only if the
  * container has no name, because the resolver otherwise derives it from the hostname.
  */
-function withDns(hostConfig: Json, hasName: boolean, { dns }: ProxyRules): Json {
+function withDns(hostConfig: JsonObject, hasName: boolean, { dns }: ProxyRules): JsonObject {
   if (dns === null) return hostConfig;
   const search = texts(hostConfig['DnsSearch']);
   return {
@@ -162,7 +166,7 @@ function withDns(hostConfig: Json, hasName: boolean, { dns }: ProxyRules): Json 
 }
 
 const text = (value: unknown): string => (typeof value === 'string' ? value : '');
-const object = (value: unknown): Json =>
-  typeof value === 'object' && value !== null && !Array.isArray(value) ? (value as Json) : {};
+const object = (value: unknown): JsonObject =>
+  typeof value === 'object' && value !== null && !Array.isArray(value) ? (value as JsonObject) : {};
 const texts = (value: unknown): readonly string[] =>
   Array.isArray(value) ? value.filter((item) => typeof item === 'string') : [];

@@ -11,24 +11,24 @@ import { errorText } from '../core/errors.js';
 import { type Cidr, formatCidr } from '../core/ip.js';
 import type { NameService } from '../workloads/names/name-service.js';
 import type { ContainerNaming } from '../workloads/names/options.js';
-import type { BookRunner } from '../workloads/registry/book-runner.js';
-import { NO_WISH } from '../workloads/registry/workload-book.js';
+import type { WorkloadRegistryRunner } from '../workloads/registry/registry-runner.js';
+import { EMPTY_ATTACH_SPEC } from '../workloads/registry/workload-registry.js';
 import { ApiProxy } from './api-proxy.js';
 import { formatHostsOption, HOSTS_OPTION } from './container-etc-hosts.js';
 import type { DockerEngines } from './docker-engines.js';
 import { MULTICAST_OPTION } from './network-driver.js';
 import { DEFAULT_PROXY_SOCKET, type ProxyConfig } from './options.js';
 import {
-  type CreatePlan,
-  type Json,
-  ownNameOf,
+  type ContainerCreatePlan,
+  containerFqdn,
+  type JsonObject,
   type ProxyRules,
-  planCreate,
+  planContainerCreate,
 } from './proxy-rules.js';
 
 export interface ProxyServiceDeps {
   readonly engines: DockerEngines;
-  readonly workloads: BookRunner;
+  readonly workloads: WorkloadRegistryRunner;
   readonly defaultSubnet: Cidr;
   /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
@@ -48,8 +48,8 @@ export class ProxyService {
     this.#config = config;
     this.#engineSocket = engineSocket;
     this.#deps = deps;
-    const beforeCreate = async (body: Json, name: string) => {
-      const plan = planCreate(body, name, this.#rules());
+    const beforeCreate = async (body: JsonObject, name: string) => {
+      const plan = planContainerCreate(body, name, this.#rules());
       if (plan === null) return { body, afterCreate: async () => {} };
       return { body: plan.body, afterCreate: (id: string) => this.#connect(id, plan) };
     };
@@ -67,7 +67,7 @@ export class ProxyService {
    */
   async start(): Promise<void> {
     await this.#proxy.listen(this.#config.socketPath);
-    this.openToUsersOfEngine();
+    this.copyEngineSocketPermissions();
     this.#deps.env.log.info('serving the Docker API proxy', { address: this.address });
   }
 
@@ -80,7 +80,7 @@ export class ProxyService {
    * same access. Call this again when the engine starts, because at boot it starts after the
    * router.
    */
-  openToUsersOfEngine(): void {
+  copyEngineSocketPermissions(): void {
     if (!existsSync(this.#engineSocket)) return;
     const { uid, gid, mode } = statSync(this.#engineSocket);
     const path = this.#config.socketPath;
@@ -109,7 +109,7 @@ export class ProxyService {
     return { isDefault: this.#config.isDefault, defaultSubnet, dns };
   }
 
-  async #connect(id: string, { body, connections, later }: CreatePlan): Promise<void> {
+  async #connect(id: string, { body, connections, later }: ContainerCreatePlan): Promise<void> {
     const { engines, workloads, driver, defaultSubnet } = this.#deps;
     const options = connections.length === 0 ? {} : await this.#endpointOptions(body, id);
     for (const { network, subnet, address } of connections) {
@@ -124,13 +124,13 @@ export class ProxyService {
     }
     if (later.length === 0) return;
     const multicastRoute = connections.length === 0;
-    workloads.wish(id, { ...NO_WISH, cidrs: later, isExact: true, multicastRoute });
+    workloads.addSpec(id, { ...EMPTY_ATTACH_SPEC, cidrs: later, isExact: true, multicastRoute });
   }
 
-  async #endpointOptions(body: Json, id: string): Promise<Record<string, string>> {
-    const name = ownNameOf(body, id);
+  async #endpointOptions(body: JsonObject, id: string): Promise<Record<string, string>> {
+    const name = containerFqdn(body, id);
     if (name === null) return {};
-    const folder = await this.#deps.engines.dataFolder(this.#engineSocket);
+    const folder = await this.#deps.engines.dataDirectory(this.#engineSocket);
     const path = join(folder, 'containers', id, 'hosts');
     return { [HOSTS_OPTION]: formatHostsOption({ name, path }) };
   }

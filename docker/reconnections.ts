@@ -19,7 +19,10 @@ export interface Reconnection {
 }
 
 export interface ReconnectionsDeps {
-  readonly engines: Pick<DockerEngines, 'present' | 'idOf' | 'network' | 'connect' | 'disconnect'> &
+  readonly engines: Pick<
+    DockerEngines,
+    'responsiveSockets' | 'resolveContainerId' | 'network' | 'connect' | 'disconnect'
+  > &
     Pick<DockerEngines, 'aliases'>;
   readonly env: Env;
   /** Persists the pending reconnections, and resolves when they are on disk. */
@@ -67,10 +70,11 @@ export class Reconnections {
   async retry(): Promise<void> {
     const { engines } = this.#deps;
     if (this.#waiting.size === 0) return;
-    const present = await engines.present();
+    const present = await engines.responsiveSockets();
     for (const reconnection of this.list()) {
       if (!present.includes(reconnection.engine) || this.#inProgress.has(reconnection)) continue;
-      const isGone = (await engines.idOf(reconnection.engine, reconnection.container.id)) === null;
+      const isGone =
+        (await engines.resolveContainerId(reconnection.engine, reconnection.container.id)) === null;
       if (isGone) await this.#finish(reconnection);
       else await this.#connect(reconnection).catch(() => {});
     }

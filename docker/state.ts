@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import type { StoreSection } from '../workloads/registry/workload-store.js';
 
-/** The stored form of `Lease` in leases.ts. */
+/** The stored form of `DockerLease` in leases.ts. */
 const lease = z.object({
   cidr: z.string(),
   isReleased: z.boolean(),

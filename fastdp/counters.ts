@@ -4,7 +4,7 @@ import { DROP_REASON_NAMES, type DropReason } from './drop-reason.js';
 import type { PeerTraffic } from './status.js';
 
 /** Frames and bytes exchanged with one neighbour. */
-export class Traffic {
+export class PeerTrafficCounters {
   framesSent = 0;
   bytesSent = 0;
   framesReceived = 0;
@@ -13,7 +13,7 @@ export class Traffic {
   datagramsReceived = 0;
 }
 
-export class Counters {
+export class DataPlaneCounters {
   /** Drop counts, indexed by DropReason. */
   readonly drops = new Float64Array(DROP_REASON_NAMES.length);
   framesCaptured = 0;
@@ -29,7 +29,7 @@ export class Counters {
   /** Number of TCP SYN and SYN-ACK packets whose MSS was clamped. */
   mssClamped = 0;
   /** Per-neighbour counters. BOUNDED by the number of peers in the topology. */
-  readonly #traffic = new Map<PeerName, Traffic>();
+  readonly #traffic = new Map<PeerName, PeerTrafficCounters>();
 
   /** Counts a drop and returns its reason. `DropReason.none` is not counted. */
   drop(reason: DropReason): DropReason {
@@ -38,10 +38,10 @@ export class Counters {
   }
 
   /** Returns a neighbour's traffic counters, which persist across reconnections. */
-  trafficOf(peer: PeerName): Traffic {
+  trafficOf(peer: PeerName): PeerTrafficCounters {
     let traffic = this.#traffic.get(peer);
     if (traffic === undefined) {
-      traffic = new Traffic();
+      traffic = new PeerTrafficCounters();
       this.#traffic.set(peer, traffic);
     }
     return traffic;

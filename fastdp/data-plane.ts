@@ -6,29 +6,33 @@
  * `flush`. No input from peers or workloads causes an exception. See README.md for the pipeline
  * stages.
  */
-import { earliest, type Timeout } from '../core/clock.js';
-import { type AeadCiphers, MAX_GROUP, type Secretbox } from '../core/crypto/datagram-ciphers.js';
+import { earliestTimeout, type Timeout } from '../core/clock.js';
+import {
+  type AeadCiphers,
+  MAX_BATCH_DATAGRAMS,
+  type Secretbox,
+} from '../core/crypto/datagram-ciphers.js';
 import { errorText, WeaveError } from '../core/errors.js';
-import { familyOf, parseIp } from '../core/ip.js';
+import { ipFamily, parseIp } from '../core/ip.js';
 import { type Logger, silentLogger } from '../core/log.js';
 import type { Mac } from '../core/mac.js';
-import type { GroupMessage, GroupQuestion } from '../core/multicast-group.js';
+import type { GroupMessage, GroupQuery } from '../core/multicast-group.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
 import { SocketAddress } from '../core/socket-address.js';
 import type { ForwardingTables, OverlayEvent, OverlayPeering, PairKey } from '../mesh/overlay.js';
 import { ActivePeers } from './active-peers.js';
-import { Counters } from './counters.js';
+import { DataPlaneCounters } from './counters.js';
 import { DropReason, sendFailureReason } from './drop-reason.js';
-import { Datagram } from './inbound/datagram.js';
+import { ReceivedDatagram } from './inbound/datagram.js';
 import { RecordDispatcher } from './inbound/dispatch.js';
 import { LoopGuard } from './inbound/loop-guard.js';
-import { Inbound } from './inbound.js';
-import type { KernelAddresses } from './kernel/kernel-macs.js';
+import { InboundPipeline } from './inbound.js';
+import type { KernelMacSync } from './kernel/kernel-macs.js';
 import { vniDestination, vniSource } from './kernel/map-layout.js';
-import { Opened } from './keys/aead-keys.js';
-import type { HeardMac } from './lane-macs.js';
-import { ControlTag, WATCH_MS } from './link/contact-interface.js';
+import { DecryptResult } from './keys/aead-keys.js';
+import type { ObservedMac } from './lane-macs.js';
+import { ControlTag, SILENCE_CHECK_MS } from './link/contact-interface.js';
 import { Link } from './link/link.js';
 import type { LinkAction } from './link/link-lifecycle.js';
 import {
@@ -36,23 +40,23 @@ import {
   MAX_PROBE_INTERVAL_MS,
   type Pong,
   PROBE_INTERVAL_MS,
-  PROBE_SHARE_MS,
+  PROBE_INTERVAL_PER_LINK_MS,
 } from './link/round-trip-meter.js';
 import { type MacLookup, type MacObserver, MacTable } from './mac-table.js';
 import { DirectedArp } from './outbound/directed-arp.js';
 import { FrameForwarding } from './outbound/forward.js';
 import { MulticastLinks } from './outbound/multicast-links.js';
-import { Sealer } from './outbound/seal.js';
+import { DatagramSealer } from './outbound/seal.js';
 import { PeerSealer } from './outbound/seal-for-peer.js';
 import { SendTarget } from './outbound/send-target.js';
-import { Outbound } from './outbound.js';
-import { FRAGMENTS_MARK, readU16 } from './packet/datagram-layout.js';
+import { OutboundPipeline } from './outbound.js';
+import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.js';
 import { Frame, parseFrame } from './packet/frame.js';
-import type { AnswerSink } from './packet/icmp.js';
-import { buildQuery } from './packet/igmp-mld.js';
-import type { LargeFrame } from './packet/large-frame.js';
+import type { GsoFrame } from './packet/gso-frame.js';
+import type { IcmpErrorSink } from './packet/icmp.js';
+import { buildMembershipQuery } from './packet/igmp-mld.js';
 import type { DatagramPort, SendFailure, TapPort } from './port-interfaces.js';
-import { Pairs } from './relayed-pairs.js';
+import { RelayedPeers } from './relayed-pairs.js';
 import { Routes } from './routes.js';
 import type { DataPlaneStatus, LinkStatus } from './status.js';
 
@@ -71,12 +75,12 @@ export interface DataPlaneOptions {
    * Whether to flood every ARP and NDP request, even if the address owner is known. Defaults to
    * false.
    */
-  readonly asksEverybody?: boolean;
+  readonly floodsArp?: boolean;
   /** Lane number. The default, 0, is the primary data plane. */
   readonly lane?: number;
 }
 
-export interface DataPlaneModules extends AeadCiphers {
+export interface DataPlaneDeps extends AeadCiphers {
   readonly datagrams: DatagramPort;
   readonly tap: TapPort;
   readonly secretbox: Secretbox;
@@ -112,22 +116,22 @@ export class DataPlane {
   readonly #ciphers: AeadCiphers;
   readonly #log: Logger;
   readonly #preciseMs: () => number;
-  readonly #counters = new Counters();
+  readonly #counters = new DataPlaneCounters();
   readonly #routes: Routes;
   readonly #active = new ActivePeers((peer) => this.#events.push({ type: 'active', peer }));
   readonly #macs: MacTable;
-  readonly #pairs: Pairs;
+  readonly #pairs: RelayedPeers;
   readonly #tooBigReports = new TokenBucket(TOO_BIG_REPORTS, 0);
-  readonly #sealer: Sealer;
+  readonly #sealer: DatagramSealer;
   readonly #forwarding: FrameForwarding;
   readonly #arp: DirectedArp | null;
   readonly #groups: MulticastLinks;
-  readonly #outbound: Outbound;
-  readonly #inbound: Inbound;
+  readonly #outbound: OutboundPipeline;
+  readonly #inbound: InboundPipeline;
   readonly #dispatcher: RecordDispatcher;
   /** The datagram being processed. The object is reused to avoid allocation. */
-  readonly #datagram = new Datagram();
-  readonly #opened = new Uint8Array(MAX_GROUP);
+  readonly #datagram = new ReceivedDatagram();
+  readonly #opened = new Uint8Array(MAX_BATCH_DATAGRAMS);
   /** Links by connection ID. BOUNDED by the mesh's connection limit. */
   readonly #links = new Map<number, Link>();
   /** Links that may have pending actions. BOUNDED by the number of links. */
@@ -149,40 +153,40 @@ export class DataPlane {
   /** Cached next timeout, or undefined if it must be recomputed. */
   #timeout: Timeout | null | undefined;
   /** MAC address sync for the kernel fast path, or null if the fast path is not in use. */
-  #kernelAddresses: KernelAddresses | null = null;
+  #kernelAddresses: KernelMacSync | null = null;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   /** Timestamp of the current call, for use in port callbacks. */
   #nowMs = 0;
 
-  constructor(options: DataPlaneOptions, modules: DataPlaneModules) {
+  constructor(options: DataPlaneOptions, deps: DataPlaneDeps) {
     const { localPeer, lane = 0 } = options;
     this.#lane = lane;
-    const { datagrams, tap, secretbox } = modules;
+    const { datagrams, tap, secretbox } = deps;
     this.#tap = tap;
     const counters = this.#counters;
     this.#localPeer = localPeer;
     this.#datagrams = datagrams;
-    this.#ciphers = { aead: modules.aead, aegis: modules.aegis ?? null };
-    this.#log = modules.log ?? silentLogger;
-    this.#preciseMs = modules.preciseMs ?? (() => this.#nowMs);
+    this.#ciphers = { aead: deps.aead, aegis: deps.aegis ?? null };
+    this.#log = deps.log ?? silentLogger;
+    this.#preciseMs = deps.preciseMs ?? (() => this.#nowMs);
     const routes = new Routes(localPeer);
     this.#routes = routes;
     this.#macs = new MacTable(options);
-    const macs = modules.laneMacs ?? this.#macs;
-    const sealer = new Sealer(options, { datagrams, secretbox, counters });
+    const macs = deps.laneMacs ?? this.#macs;
+    const sealer = new DatagramSealer(options, { datagrams, secretbox, counters });
     this.#sealer = sealer;
     const active = this.#active;
-    const arp = options.asksEverybody === true || lane > 0 ? null : new DirectedArp();
+    const arp = options.floodsArp === true || lane > 0 ? null : new DirectedArp();
     this.#arp = arp;
     const groups = new MulticastLinks(options, { routes, active });
     this.#groups = groups;
     groups.onBranchesWanted = (source) =>
       void this.#events.push({ type: 'branches-wanted', source });
-    this.#macs.onArrival = (mac, nowMs) => groups.heard.handleArrival(mac, nowMs);
+    this.#macs.onArrival = (mac, nowMs) => groups.snooping.handleArrival(mac, nowMs);
     const common = { macs, counters, active, arp, groups };
     const onWanted = (peer: PeerName): void =>
       void this.#events.push({ type: 'pair-wanted', peer });
-    const pairs = new Pairs(options, { ...this.#ciphers, counters, onWanted });
+    const pairs = new RelayedPeers(options, { ...this.#ciphers, counters, onWanted });
     this.#pairs = pairs;
     pairs.onReady = (peer) => this.#sendWaiting(peer);
     const peerSealer = new PeerSealer({ pairs, sealer, counters });
@@ -194,16 +198,16 @@ export class DataPlane {
       { ...common, tap, forwarding, routes, pairs, preciseMs: this.#preciseMs, loops },
     );
     this.#dispatcher = dispatcher;
-    const onAnswer: AnswerSink = (buffer, frameBytes, source, destination) =>
-      dispatcher.handleAnswer(buffer, frameBytes, source, destination, this.#nowMs);
-    forwarding.onAnswer = onAnswer;
-    peerSealer.onAnswer = onAnswer;
+    const onAnswer: IcmpErrorSink = (buffer, frameBytes, source, destination) =>
+      dispatcher.handleIcmpError(buffer, frameBytes, source, destination, this.#nowMs);
+    forwarding.onIcmpError = onAnswer;
+    peerSealer.onIcmpError = onAnswer;
     forwarding.onSealedTooBig = (source, destination, mtu) => {
       if (!this.#tooBigReports.tryTake(this.#nowMs)) return;
       this.#events.push({ type: 'pair-too-big', source, destination, mtu });
     };
-    this.#outbound = new Outbound(options, { macs, forwarding, counters, loops });
-    this.#inbound = new Inbound({ routes, dispatcher, secretbox, counters });
+    this.#outbound = new OutboundPipeline(options, { macs, forwarding, counters, loops });
+    this.#inbound = new InboundPipeline({ routes, dispatcher, secretbox, counters });
     datagrams.onSendFailure = (failure) => this.#handleSendFailure(failure);
   }
 
@@ -240,15 +244,15 @@ export class DataPlane {
     if (this.#links.has(peering.connId)) return;
     const { connId } = peering;
     try {
-      const family = familyOf(parseIp(peering.remoteIp));
+      const family = ipFamily(parseIp(peering.remoteIp));
       if (!this.#datagrams.families.includes(family)) {
         throw new WeaveError('no-udp-socket', `the router has no UDP socket for IPv${family}`);
       }
       const traffic = this.#counters.trafficOf(peering.remotePeer);
-      const others = (peering.others ?? []).map((other) => SocketAddress.of(other));
+      const others = (peering.alternativeEndpoints ?? []).map((other) => SocketAddress.of(other));
       const usable = others.filter((other) => this.#datagrams.families.includes(other.family));
-      const modules = { traffic, others: usable, lane: this.#lane, ...this.#ciphers };
-      this.#links.set(connId, new Link(peering, modules));
+      const deps = { traffic, others: usable, lane: this.#lane, ...this.#ciphers };
+      this.#links.set(connId, new Link(peering, deps));
     } catch (error) {
       const code = error instanceof WeaveError ? error.code : 'cipher-failed';
       this.#events.push({ type: 'failed', connId, code, reason: errorText(error) });
@@ -313,7 +317,7 @@ export class DataPlane {
     this.#links.delete(connId);
     this.#dirty.delete(link);
     this.#gsoLossLinks.delete(link);
-    this.#datagrams.setSingle?.(connId, false);
+    this.#datagrams.setGsoDisabled?.(connId, false);
     this.#detach(link);
     link.close();
     this.#timeout = undefined;
@@ -343,7 +347,7 @@ export class DataPlane {
   }
 
   /** Starts mirroring learnt MAC addresses to the kernel fast path. */
-  useKernel(addresses: KernelAddresses): void {
+  useKernel(addresses: KernelMacSync): void {
     this.#kernelAddresses = addresses;
     addresses.setShortIds(this.#shortIds);
     this.#macs.addObserver(addresses);
@@ -356,7 +360,7 @@ export class DataPlane {
   }
 
   /** Updates the MAC table with a source address that a lane has seen. */
-  hear({ mac, peer, isNews }: HeardMac, nowMs: number): void {
+  learnFromLane({ mac, peer, isMove: isNews }: ObservedMac, nowMs: number): void {
     if (!isNews && this.#macs.lookup(mac) !== peer) return;
     if (peer === this.#localPeer) this.#macs.learnLocal(mac, nowMs);
     else if (this.#routes.isKnown(peer)) this.#macs.learnRemote(mac, peer, nowMs);
@@ -391,18 +395,18 @@ export class DataPlane {
    * Forwards a GSO frame and returns its cost in frames. Returns 0 if the frame was not handled, in
    * which case the caller must segment it and pass each segment to `handleFrame`.
    */
-  handleLargeFrame(frame: LargeFrame, nowMs: number): number {
+  handleGsoFrame(frame: GsoFrame, nowMs: number): number {
     this.#nowMs = nowMs;
-    return this.#outbound.handleLarge(frame, nowMs);
+    return this.#outbound.handleGsoFrame(frame, nowMs);
   }
 
   /**
    * Decrypts a UDP GRO batch in place where possible. All datagrams but the last are `segmentBytes`
-   * long. Returns one `Opened` result per datagram, valid until the next call. The caller must
+   * long. Returns one `DecryptResult` result per datagram, valid until the next call. The caller must
    * still pass each datagram and its result to `handleDatagram`.
    */
-  openGroup(buffer: Uint8Array, offset: number, bytes: number, segmentBytes: number): Uint8Array {
-    const results = this.#opened.fill(Opened.notTried);
+  openBatch(buffer: Uint8Array, offset: number, bytes: number, segmentBytes: number): Uint8Array {
+    const results = this.#opened.fill(DecryptResult.notTried);
     if (segmentBytes < MIN_BATCH_DATAGRAM_BYTES) return results;
     const link = this.#routes.senderLink(buffer, offset);
     link?.receiveKeys?.openGroup(buffer, offset, bytes, segmentBytes, results);
@@ -419,11 +423,11 @@ export class DataPlane {
     bytes: number,
     from: SocketAddress,
     nowMs: number,
-    opened: number = Opened.notTried,
+    opened: number = DecryptResult.notTried,
   ): void {
     this.#nowMs = nowMs;
     const datagram = this.#datagram;
-    datagram.opened = opened as Opened;
+    datagram.opened = opened as DecryptResult;
     datagram.buffer = buffer;
     datagram.offset = offset;
     datagram.bytes = bytes;
@@ -462,7 +466,7 @@ export class DataPlane {
       const { meter } = link;
       const isDue = (link.nextTimeout()?.atMs ?? Number.POSITIVE_INFINITY) <= nowMs;
       if (!isDue && !meter.isDue(probesUntilMs)) continue;
-      if (link.active && link.sendKeys?.isWornOut === true)
+      if (link.active && link.sendKeys?.isExhausted === true)
         this.#fail(link, 'key-worn-out', KEY_EXHAUSTED_REASON);
       link.path.handleTimeout(nowMs);
       // A link is idle if it carried no frames since the last probe. Fast path traffic is invisible
@@ -481,13 +485,13 @@ export class DataPlane {
     const arpAtMs = this.#arp?.nextTimeoutMs() ?? Number.POSITIVE_INFINITY;
     const arp =
       arpAtMs === Number.POSITIVE_INFINITY ? null : { atMs: arpAtMs, reason: 'arp-reply' };
-    const tables = earliest(this.#macs.nextTimeout(), this.#pairs.nextTimeout());
-    const others = earliest(this.#watch, earliest(arp, tables));
-    if (this.#timeout !== undefined) return earliest(this.#timeout, others);
+    const tables = earliestTimeout(this.#macs.nextTimeout(), this.#pairs.nextTimeout());
+    const others = earliestTimeout(this.#watch, earliestTimeout(arp, tables));
+    if (this.#timeout !== undefined) return earliestTimeout(this.#timeout, others);
     let next = this.#kernelAddresses?.nextTimeout() ?? null;
-    for (const link of this.#links.values()) next = earliest(next, link.nextTimeout());
+    for (const link of this.#links.values()) next = earliestTimeout(next, link.nextTimeout());
     this.#timeout = next;
-    return earliest(next, others);
+    return earliestTimeout(next, others);
   }
 
   /** Total number of workload frames captured, injected or relayed. */
@@ -525,18 +529,18 @@ export class DataPlane {
    * Returns the next neighbour whose link loses UDP GSO batches, or null if there is none. Each
    * connection is reported once.
    */
-  pollGroupLoser(): PeerName | null {
+  pollGsoLossPeer(): PeerName | null {
     return this.#gsoLossPeers.shift() ?? null;
   }
 
   /** Returns the next snooped IGMP or MLD event, or null if there is none. */
   pollGroupMessage(): GroupMessage | null {
-    return this.#groups.heard.poll();
+    return this.#groups.snooping.poll();
   }
 
   /** Sends an IGMP or MLD query to local workloads. */
-  askGroups(question: GroupQuestion): void {
-    const query = buildQuery(question, this.#querierMac);
+  sendMulticastQuery(question: GroupQuery): void {
+    const query = buildMembershipQuery(question, this.#querierMac);
     if (!this.#tap.write(query, 0, query.length, false)) this.#counters.drop(DropReason.tapRefused);
   }
 
@@ -552,14 +556,14 @@ export class DataPlane {
    * Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. They are
    * by default.
    */
-  hearReports(isWanted: boolean): void {
-    this.#groups.hearsReports = isWanted;
+  setReportDelivery(isWanted: boolean): void {
+    this.#groups.deliversReports = isWanted;
   }
 
   /** Disables UDP GSO on the current connections to a neighbour. */
-  sendSingly(peer: PeerName): void {
+  disableUdpGso(peer: PeerName): void {
     for (const { connId, remotePeer } of this.#links.values()) {
-      if (remotePeer === peer) this.#datagrams.setSingle?.(connId, true);
+      if (remotePeer === peer) this.#datagrams.setGsoDisabled?.(connId, true);
     }
   }
 
@@ -582,7 +586,7 @@ export class DataPlane {
       macMoves: this.#macs.moves,
       contestedMacs: this.#macs.contested(nowMs),
       macsNotLearnt: this.#macs.notLearnt,
-      ownersAsked: this.#arp?.asked ?? 0,
+      unicastArpRequests: this.#arp?.asked ?? 0,
       mssClamped: this.#counters.mssClamped,
       streams: this.#groups.traffic.status(nowMs),
     };
@@ -594,12 +598,12 @@ export class DataPlane {
    */
   #sendWaiting(peer: PeerName): void {
     const nowMs = this.#nowMs;
-    this.#forwarding.greet(peer, nowMs);
+    this.#forwarding.confirmPairKey(peer, nowMs);
     const target = new SendTarget();
     target.source = this.#localPeer;
     for (const bytes of this.#pairs.takeWaiting(peer)) {
       const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
-      frame.mayBeOpen = true;
+      frame.mayBePartial = true;
       this.#forwarding.forward(target, frame, nowMs);
     }
   }
@@ -621,7 +625,7 @@ export class DataPlane {
    */
   #scheduleSilenceCheck(nowMs: number): void {
     if (this.#watch !== null || this.framesMoved === this.#watchedFrames) return;
-    this.#watch = { atMs: nowMs + WATCH_MS, reason: 'silence-check' };
+    this.#watch = { atMs: nowMs + SILENCE_CHECK_MS, reason: 'silence-check' };
   }
 
   #watchLinks(nowMs: number): void {
@@ -643,7 +647,7 @@ export class DataPlane {
   }
 
   get #probeIntervalMs(): number {
-    const sharedMs = Math.min(this.#links.size * PROBE_SHARE_MS, MAX_PROBE_INTERVAL_MS);
+    const sharedMs = Math.min(this.#links.size * PROBE_INTERVAL_PER_LINK_MS, MAX_PROBE_INTERVAL_MS);
     return Math.max(PROBE_INTERVAL_MS, sharedMs);
   }
 
@@ -699,7 +703,7 @@ export class DataPlane {
         this.#sealer.sendSpecial(link, true, frameBytes, mark, number, count);
       }
     }
-    if (meter.losesGroups && !this.#gsoLossLinks.has(link)) {
+    if (meter.losesGsoBatches && !this.#gsoLossLinks.has(link)) {
       this.#gsoLossLinks.add(link);
       this.#gsoLossPeers.push(link.remotePeer);
     }
@@ -720,7 +724,7 @@ export class DataPlane {
         link.meter.probe(this.#preciseMs());
         return;
       case 'test-fragments':
-        this.#sealer.sendSpecial(link, false, action.frameBytes, FRAGMENTS_MARK, 0);
+        this.#sealer.sendSpecial(link, false, action.frameBytes, FRAGMENTATION_PROBE_MARKER, 0);
         return;
       case 'send-test':
         this.#sealer.sendSpecial(link, action.df, action.frameBytes, 0, 0);

@@ -4,37 +4,37 @@
  */
 
 import type { Secretbox } from '../core/crypto/datagram-ciphers.js';
-import type { Counters } from './counters.js';
+import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';
-import type { Datagram } from './inbound/datagram.js';
+import type { ReceivedDatagram } from './inbound/datagram.js';
 import type { RecordDispatcher } from './inbound/dispatch.js';
-import { linkOfDatagram } from './inbound/ingest.js';
+import { findSenderLink } from './inbound/ingest.js';
 import { openDatagram } from './inbound/open.js';
 import type { Link } from './link/link.js';
 import { splitRecords } from './packet/datagram-layout.js';
 import type { Routes } from './routes.js';
 
-export interface InboundModules {
+export interface InboundDeps {
   readonly routes: Routes;
   readonly dispatcher: RecordDispatcher;
   readonly secretbox: Secretbox;
-  readonly counters: Counters;
+  readonly counters: DataPlaneCounters;
 }
 
-export class Inbound {
-  readonly #modules: InboundModules;
+export class InboundPipeline {
+  readonly #deps: InboundDeps;
 
-  constructor(modules: InboundModules) {
-    this.#modules = modules;
+  constructor(deps: InboundDeps) {
+    this.#deps = deps;
   }
 
   /**
    * Processes one datagram. Returns its link if the link may now have pending actions, or null
    * otherwise.
    */
-  handleDatagram(datagram: Datagram): Link | null {
-    const { routes, dispatcher, secretbox, counters } = this.#modules;
-    const link = linkOfDatagram(routes, datagram);
+  handleDatagram(datagram: ReceivedDatagram): Link | null {
+    const { routes, dispatcher, secretbox, counters } = this.#deps;
+    const link = findSenderLink(routes, datagram);
     if (link === null || link === undefined) {
       counters.drop(link === null ? DropReason.datagramTooShort : DropReason.unknownSender);
       return null;

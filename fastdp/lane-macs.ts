@@ -7,17 +7,17 @@ import { TokenBucket } from '../core/rate-limit.js';
 import type { MacLookup } from './mac-table.js';
 
 /** Read-only access to the primary data plane's MAC table. */
-export type MacCopy = Pick<MacLookup, 'changes' | 'lookup'>;
+export type ReadonlyMacTable = Pick<MacLookup, 'changes' | 'lookup'>;
 
 /** A source MAC address that a lane has seen, and the peer that it came from. */
-export interface HeardMac {
+export interface ObservedMac {
   readonly mac: number;
   readonly peer: PeerName;
   /**
    * Whether this contradicts the MAC table. Other reports only refresh an entry, so a late report
    * cannot undo a move.
    */
-  readonly isNews: boolean;
+  readonly isMove: boolean;
 }
 
 interface CacheEntry {
@@ -39,13 +39,13 @@ const REPORTS = { capacity: 1024, refillMs: 5 };
 
 export class LaneMacs implements MacLookup {
   readonly #localPeer: PeerName;
-  readonly #table: MacCopy;
-  readonly #onHeard: (heard: HeardMac) => void;
+  readonly #table: ReadonlyMacTable;
+  readonly #onHeard: (heard: ObservedMac) => void;
   readonly #reports = new TokenBucket(REPORTS, 0);
   /** Lookup cache. BOUNDED by MAX_KNOWN. */
   readonly #known = new Map<number, CacheEntry>();
 
-  constructor(localPeer: PeerName, table: MacCopy, onHeard: (heard: HeardMac) => void) {
+  constructor(localPeer: PeerName, table: ReadonlyMacTable, onHeard: (heard: ObservedMac) => void) {
     this.#localPeer = localPeer;
     this.#table = table;
     this.#onHeard = onHeard;
@@ -92,6 +92,6 @@ export class LaneMacs implements MacLookup {
     if (nowMs - known.reportedMs < (isNews ? MOVE_REPORT_MS : REFRESH_MS)) return;
     if (!this.#reports.tryTake(nowMs)) return;
     known.reportedMs = nowMs;
-    this.#onHeard({ mac, peer, isNews });
+    this.#onHeard({ mac, peer, isMove: isNews });
   }
 }

@@ -14,7 +14,7 @@ import type { Timeout } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
-import type { ContestedMac, MacStatus } from './status.js';
+import type { FlappingMac, MacStatus } from './status.js';
 
 export interface MacTableOptions {
   readonly localPeer: PeerName;
@@ -39,7 +39,7 @@ export const TAKEOVER_GUARD_MS = 2_000;
  * How long the flow caches may reuse a MAC lookup. Cached frames do not refresh the table, so this
  * must be a small fraction of TAKEOVER_GUARD_MS.
  */
-export const RUN_MS = 250;
+export const FLOW_CACHE_TTL_MS = 250;
 /** Number of moves within CONTEST_MS after which an address is reported as a duplicate. */
 const CONTESTED_MOVES = 6;
 const CONTEST_MS = 5 * 60_000;
@@ -104,7 +104,7 @@ export class MacTable {
   #scan: Timeout | null = null;
   #moves = 0;
   /** Addresses that keep moving between two peers. BOUNDED by MAX_CONTESTED. */
-  readonly #contested = new Map<number, ContestedMac & { readonly atMs: number }>();
+  readonly #contested = new Map<number, FlappingMac & { readonly atMs: number }>();
   #changes = 0;
   #notLearnt = 0;
   /** Observers that mirror the table to the kernel fast path and to lanes. */
@@ -139,7 +139,7 @@ export class MacTable {
   }
 
   /** Returns the addresses that have recently been flapping between two peers. */
-  contested(nowMs: number): readonly ContestedMac[] {
+  contested(nowMs: number): readonly FlappingMac[] {
     for (const [mac, { atMs }] of this.#contested) {
       if (nowMs - atMs > CONTEST_MS) this.#contested.delete(mac);
     }

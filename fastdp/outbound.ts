@@ -4,45 +4,45 @@
  * Source: docs/reference/wire-protocol.md 12.1.
  */
 import type { PeerName } from '../core/peer-name.js';
-import type { Counters } from './counters.js';
+import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';
 import type { LoopGuard } from './inbound/loop-guard.js';
 import type { MacLookup } from './mac-table.js';
 import { captureFrame } from './outbound/capture.js';
-import { CapturedFlowRun } from './outbound/captured-flow-run.js';
+import { OutboundFlowCache } from './outbound/captured-flow-run.js';
 import type { FrameForwarding } from './outbound/forward.js';
 import { SegmentLimit } from './outbound/segment-limit.js';
 import { SendTarget } from './outbound/send-target.js';
 import { Frame, parseFrame } from './packet/frame.js';
-import type { LargeFrame } from './packet/large-frame.js';
+import type { GsoFrame } from './packet/gso-frame.js';
 
-export interface OutboundModules {
+export interface OutboundDeps {
   readonly macs: MacLookup;
   readonly forwarding: FrameForwarding;
-  readonly counters: Counters;
+  readonly counters: DataPlaneCounters;
   /** Records the frames that were recently flooded to the bridge, for detecting reflections. */
   readonly loops: LoopGuard;
 }
 
-export class Outbound {
+export class OutboundPipeline {
   readonly #localPeer: PeerName;
   readonly #macs: MacLookup;
   readonly #forwarding: FrameForwarding;
-  readonly #counters: Counters;
+  readonly #counters: DataPlaneCounters;
   readonly #loops: LoopGuard;
   readonly #frame = new Frame();
-  readonly #run = new CapturedFlowRun();
+  readonly #run = new OutboundFlowCache();
   readonly #segments = new SegmentLimit();
   /** Destination of the cached flow. */
   readonly #target = new SendTarget();
 
-  constructor(options: { readonly localPeer: PeerName }, modules: OutboundModules) {
+  constructor(options: { readonly localPeer: PeerName }, deps: OutboundDeps) {
     this.#localPeer = options.localPeer;
     this.#target.source = options.localPeer;
-    this.#macs = modules.macs;
-    this.#forwarding = modules.forwarding;
-    this.#counters = modules.counters;
-    this.#loops = modules.loops;
+    this.#macs = deps.macs;
+    this.#forwarding = deps.forwarding;
+    this.#counters = deps.counters;
+    this.#loops = deps.loops;
   }
 
   /** Invalidates the flow cache. Call this before peers or addresses change. */
@@ -57,7 +57,7 @@ export class Outbound {
     this.#counters.framesCaptured += 1;
     if (this.#run.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
       parseFrame(frame, buffer, offset, frameBytes);
-      frame.mayBeOpen = true;
+      frame.mayBePartial = true;
       return this.#forwarding.sendTo(target, frame);
     }
     this.#run.end();
@@ -79,14 +79,14 @@ export class Outbound {
    */
   #hasMoved(frame: Frame, nowMs: number): boolean {
     const isForOthers = this.#macs.lookup(frame.destinationMac) !== this.#localPeer;
-    return isForOthers && !this.#loops.hasCome(frame, nowMs);
+    return isForOthers && !this.#loops.wasRecentlyReceived(frame, nowMs);
   }
 
   /**
    * Forwards a GSO frame with a single lookup for all of its segments, and returns its cost in
    * frames. Returns 0 if the caller must segment the frame and forward the segments individually.
    */
-  handleLarge(large: LargeFrame, nowMs: number): number {
+  handleGsoFrame(large: GsoFrame, nowMs: number): number {
     const limit = this.#segments.check(large, nowMs);
     if (limit !== DropReason.none) {
       this.#counters.drop(limit);
@@ -98,7 +98,7 @@ export class Outbound {
     const target = this.#target;
     if (this.#run.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
       parseFrame(frame, buffer, offset, frameBytes);
-      frame.mayBeOpen = true;
+      frame.mayBePartial = true;
     } else {
       this.#run.end();
       const reason = captureFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);

@@ -5,7 +5,7 @@
  */
 
 import type { Family } from '../core/ip.js';
-import type { Way } from '../core/socket-address.js';
+import type { UnderlayPath } from '../core/socket-address.js';
 
 /** Describes a failed send. `errno` is a positive Linux error number. */
 export interface SendFailure {
@@ -35,13 +35,13 @@ export interface DatagramPort {
    */
   reserve(bytes: number): number;
   /**
-   * Queues the first `bytes` of the last reservation as up to MAX_GROUP datagrams of `segmentBytes`
+   * Queues the first `bytes` of the last reservation as up to MAX_BATCH_DATAGRAMS datagrams of `segmentBytes`
    * each. The last datagram may be shorter.
    * @param df Whether the datagrams must not be fragmented. Over IPv4, this sets the DF bit.
    */
-  commit(bytes: number, segmentBytes: number, way: Way, df: boolean, connId: number): void;
+  commit(bytes: number, segmentBytes: number, way: UnderlayPath, df: boolean, connId: number): void;
   /** Disables UDP GSO for a connection if `isSingle` is true, or enables it again. */
-  setSingle?(connId: number, isSingle: boolean): void;
+  setGsoDisabled?(connId: number, isSingle: boolean): void;
   /** Sends all queued datagrams. Failures are reported synchronously through `onSendFailure`. */
   flush(): void;
   onSendFailure: (failure: SendFailure) => void;
@@ -52,5 +52,5 @@ export interface TapPort {
    * Writes one Ethernet frame, without FCS, to the bridge. Returns false if the kernel rejected it.
    * The last argument indicates whether the frame may have a partial checksum.
    */
-  write(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean;
+  write(buffer: Uint8Array, offset: number, frameBytes: number, mayBePartial: boolean): boolean;
 }

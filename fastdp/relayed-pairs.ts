@@ -8,7 +8,7 @@ import type { AeadCiphers } from '../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
 import type { PairKey } from '../mesh/overlay.js';
-import type { Counters } from './counters.js';
+import type { DataPlaneCounters } from './counters.js';
 import { DropReason } from './drop-reason.js';
 import { PairKeys } from './keys/pair-keys.js';
 import type { FrameBytes } from './packet/frame.js';
@@ -31,7 +31,7 @@ const WANTED_INTERVAL_MS = 1_000;
  */
 const UNKNOWN_PEER_LIMIT = { capacity: 16, refillMs: 100 };
 
-export interface Pair {
+export interface RelayedPeer {
   readonly keys: PairKeys;
   /** The MTU of the relayed path, as reported by a relay. It is reset at the next rekey. */
   mtu: number;
@@ -46,19 +46,19 @@ interface WaitingFrame {
   readonly untilMs: number;
 }
 
-export interface PairsModules extends AeadCiphers {
-  readonly counters: Counters;
+export interface PairsDeps extends AeadCiphers {
+  readonly counters: DataPlaneCounters;
   /** Called to request a key for a peer, normally at most once per second. */
   readonly onWanted: (peer: PeerName) => void;
 }
 
-export class Pairs {
+export class RelayedPeers {
   /** Called when a peer's key becomes usable, so that the waiting frames can be sent. */
   onReady: (peer: PeerName) => void = () => {};
   readonly #localPeer: PeerName;
-  readonly #modules: PairsModules;
+  readonly #deps: PairsDeps;
   /** Key state by peer. BOUNDED by MAX_PAIRS. */
-  readonly #pairs = new Map<PeerName, Pair>();
+  readonly #pairs = new Map<PeerName, RelayedPeer>();
   /** Total number of frames waiting for a key. */
   #waitingCount = 0;
   /** When the oldest waiting frame expires. */
@@ -66,9 +66,9 @@ export class Pairs {
   readonly #unknownPeerLimit = new TokenBucket(UNKNOWN_PEER_LIMIT, 0);
   #reviewAtMs: number | null = null;
 
-  constructor(options: { readonly localPeer: PeerName }, modules: PairsModules) {
+  constructor(options: { readonly localPeer: PeerName }, deps: PairsDeps) {
     this.#localPeer = options.localPeer;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   install(peer: PeerName, key: PairKey, nowMs: number): void {
@@ -88,7 +88,7 @@ export class Pairs {
    * Returns the key state for encrypting a frame to a peer, or null if there is no usable key.
    * Requests a new key if one is due.
    */
-  toSeal(peer: PeerName, nowMs: number): Pair | null {
+  toSeal(peer: PeerName, nowMs: number): RelayedPeer | null {
     const pair = this.#pairWith(peer, nowMs);
     if (pair.keys.isDue(nowMs)) this.#requestKey(peer, pair, nowMs);
     return pair.keys.canSeal ? pair : null;
@@ -133,7 +133,7 @@ export class Pairs {
   ): DropReason {
     const pair = this.#pairs.get(peer);
     if (pair === undefined) {
-      if (this.#unknownPeerLimit.tryTake(nowMs)) this.#modules.onWanted(peer);
+      if (this.#unknownPeerLimit.tryTake(nowMs)) this.#deps.onWanted(peer);
       return DropReason.epochUnknown;
     }
     const couldSeal = pair.keys.canSeal;
@@ -169,16 +169,16 @@ export class Pairs {
     this.#reviewAtMs = this.#pairs.size === 0 ? null : nowMs + REVIEW_MS;
   }
 
-  #pairWith(peer: PeerName, nowMs: number): Pair {
+  #pairWith(peer: PeerName, nowMs: number): RelayedPeer {
     const known = this.#pairs.get(peer);
     if (known !== undefined) {
       known.usedAtMs = nowMs;
       return known;
     }
     if (this.#pairs.size >= MAX_PAIRS) this.#forgetOldest();
-    const keys = new PairKeys({ localPeer: this.#localPeer, remotePeer: peer }, this.#modules);
+    const keys = new PairKeys({ localPeer: this.#localPeer, remotePeer: peer }, this.#deps);
     const times = { usedAtMs: nowMs, wantedAtMs: Number.NEGATIVE_INFINITY };
-    const pair: Pair = { keys, mtu: Number.POSITIVE_INFINITY, ...times, waiting: [] };
+    const pair: RelayedPeer = { keys, mtu: Number.POSITIVE_INFINITY, ...times, waiting: [] };
     this.#pairs.set(peer, pair);
     this.#reviewAtMs ??= nowMs + REVIEW_MS;
     return pair;
@@ -195,10 +195,10 @@ export class Pairs {
     if (oldest !== null) this.forget(oldest);
   }
 
-  #requestKey(peer: PeerName, pair: Pair, nowMs: number): void {
+  #requestKey(peer: PeerName, pair: RelayedPeer, nowMs: number): void {
     if (nowMs - pair.wantedAtMs < WANTED_INTERVAL_MS) return;
     pair.wantedAtMs = nowMs;
-    this.#modules.onWanted(peer);
+    this.#deps.onWanted(peer);
   }
 
   #dropLate(nowMs: number): void {
@@ -207,7 +207,7 @@ export class Pairs {
       while (waiting.length > 0 && (waiting[0] as WaitingFrame).untilMs <= nowMs) {
         waiting.shift();
         this.#waitingCount -= 1;
-        this.#modules.counters.drop(DropReason.noPairKey);
+        this.#deps.counters.drop(DropReason.noPairKey);
       }
       this.#dropAtMs = Math.min(this.#dropAtMs, waiting[0]?.untilMs ?? Number.POSITIVE_INFINITY);
     }

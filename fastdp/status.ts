@@ -13,7 +13,7 @@ export interface MacStatus {
 }
 
 /** A MAC address that is flapping between two hosts, which indicates a duplicate. */
-export interface ContestedMac {
+export interface FlappingMac {
   readonly mac: Mac;
   readonly peers: readonly [PeerName, PeerName];
 }
@@ -30,7 +30,7 @@ export interface PeerTraffic {
 }
 
 /** RTT and loss on a link, as measured by link/round-trip-meter.ts. */
-export interface RoundTrip {
+export interface RoundTripStats {
   /** The median RTT, or null if all recent probes were lost. */
   readonly roundTripMs: number | null;
   /** Numbers of probes sent and lost during the last few minutes. */
@@ -44,12 +44,12 @@ export interface RoundTrip {
 }
 
 /** RTT and loss measurements for one neighbour. */
-export interface LinkStatus extends RoundTrip {
+export interface LinkStatus extends RoundTripStats {
   readonly peer: PeerName;
 }
 
 /** Statistics for the traffic from one local workload to one multicast group. */
-export interface GroupStream {
+export interface MulticastStreamStats {
   /** MAC address of the sending workload. */
   readonly mac: Mac;
   /** IP address of the group. */
@@ -80,11 +80,11 @@ export interface DataPlaneStatus {
   readonly datagramsOpened: number;
   readonly keyChanges: number;
   readonly macMoves: number;
-  readonly contestedMacs: readonly ContestedMac[];
+  readonly contestedMacs: readonly FlappingMac[];
   /** Number of frames whose source address was not learnt because of the per-peer rate limit. */
   readonly macsNotLearnt: number;
   /** Number of ARP and NDP requests that were sent as unicast instead of being flooded. */
-  readonly ownersAsked: number;
+  readonly unicastArpRequests: number;
   readonly mssClamped: number;
-  readonly streams: readonly GroupStream[];
+  readonly streams: readonly MulticastStreamStats[];
 }

@@ -3,11 +3,11 @@ import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import type { ContainerEngines } from '../core/containers.js';
 import type { Env } from '../core/env.js';
 import type { Cidr } from '../core/ip.js';
-import { Ipv6Twins } from '../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../core/ipv6-mapping.js';
 import { DEFAULT_MTU, IPV6_MIN_MTU } from '../core/limits.js';
 import { nftTool } from './firewall/nft-tool.js';
 import { packetTool } from './firewall/packet-tool.js';
-import type { HostModules } from './linux/host-modules.js';
+import type { HostDeps } from './linux/host-modules.js';
 import { createIpTool } from './linux/ip-tool.js';
 import { createNetnsTool } from './linux/netns-tool.js';
 import { createSysctlTool } from './linux/sysctl-tool.js';
@@ -32,7 +32,7 @@ export interface HostModulesOptions {
 /** This sysctl is missing if the kernel has no IPv6 support, and is 1 if IPv6 is disabled. */
 const DISABLE_IPV6_SYSCTL = 'net/ipv6/conf/all/disable_ipv6';
 
-export function createHostModules(options: HostModulesOptions, env: Env): HostModules {
+export function createHostDeps(options: HostModulesOptions, env: Env): HostDeps {
   const procPath = options.procPath ?? '/proc';
   const { hostNetnsPath, ipv6Range = null, bridge = DEFAULT_BRIDGE_NAME } = options;
   const netns = createNetnsTool(
@@ -55,7 +55,7 @@ export function createHostModules(options: HostModulesOptions, env: Env): HostMo
     netns,
     sysctl,
     hasIpv6: disableIpv6 !== null,
-    twins: new Ipv6Twins(canUseIpv6 ? ipv6Range : null),
+    twins: new Ipv6Mapping(canUseIpv6 ? ipv6Range : null),
     engines: options.engines,
     env,
   };

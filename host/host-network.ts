@@ -5,7 +5,7 @@
  * reach each other.
  * Source: docs/reference/host-network.md.
  */
-import type { PacketQuestion, PacketVerdict } from '../api/packet-filter.js';
+import type { PacketVerdict, ProbePacket } from '../api/packet-filter.js';
 import { ConfigError, RequestError, WeaveError } from '../core/errors.js';
 import { parseHostCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, type Ip } from '../core/ip.js';
@@ -13,21 +13,21 @@ import { formatMac, type Mac, parseMac } from '../core/mac.js';
 import { Bridge } from './bridge/bridge.js';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
 import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
-import { KeptAliases } from './bridge/kept-aliases.js';
-import { Attachments } from './bridge/list-workloads.js';
+import { AttachmentScanner } from './bridge/list-workloads.js';
 import { MulticastSnooping } from './bridge/multicast-snooping.js';
-import type { GuardedBridge } from './firewall/anti-spoofing-rules.js';
-import { FilterWriter } from './firewall/filter-writer.js';
-import { askPacketFilter } from './firewall/find-dropping-rule.js';
-import type { Lans, NameServerPlace } from './firewall/host-ruleset.js';
+import { PortAliasRestorer } from './bridge/port-aliases.js';
+import type { BridgeSnapshot } from './firewall/anti-spoofing-rules.js';
+import { probeFirewall } from './firewall/find-dropping-rule.js';
+import { FirewallWriter } from './firewall/firewall-writer.js';
+import type { DnsRedirect, LanNetworks } from './firewall/host-ruleset.js';
 import { PortSecurity, type PortSecurityOptions } from './firewall/port-security.js';
 import { JobQueue } from './job-queue.js';
-import { leftoversOn, removeLeftovers } from './leftovers.js';
-import { FullTables } from './linux/full-kernel-tables.js';
-import type { HostModules } from './linux/host-modules.js';
-import { isOwnPort, leadsToMachine } from './linux/interface-names.js';
+import { hostLeftovers, removeLeftovers } from './leftovers.js';
+import { KernelTableMonitor } from './linux/full-kernel-tables.js';
+import type { HostDeps } from './linux/host-modules.js';
+import { isVmPort, isWeavePort } from './linux/interface-names.js';
 import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from './linux/link-state.js';
-import { type ExposureRecord, type ExposureStore, Exposures } from './routes/exposures.js';
+import { ExposureManager, type ExposureRecord, type ExposureStore } from './routes/exposures.js';
 import { HostRoutes } from './routes/host-routes.js';
 import { Ipv6Forwarding } from './routes/ipv6-forwarding.js';
 
@@ -70,25 +70,25 @@ export class HostNetwork {
   /** A separate queue for firewall probes, so that they do not delay configuration changes. */
   readonly #probeQueue = new JobQueue(MAX_WAITING_CALLS);
   /** The writer for all of the host's nftables tables. */
-  readonly filter: FilterWriter;
+  readonly filter: FirewallWriter;
   readonly #bridge: Bridge;
   /** Keeps br_netfilter enabled on the bridge. Null if no feature requires it. */
   readonly #netfilter: BridgeNetfilter | null;
   readonly #snooping = new MulticastSnooping();
-  readonly #aliases = new KeptAliases();
-  readonly #attachments: Attachments;
-  readonly #exposures: Exposures;
+  readonly #aliases = new PortAliasRestorer();
+  readonly #attachments: AttachmentScanner;
+  readonly #exposures: ExposureManager;
   readonly routes: HostRoutes;
   readonly ipv6Forwarding: Ipv6Forwarding;
   readonly portSecurity: PortSecurity;
   readonly #options: HostNetworkOptions;
-  readonly #deps: HostModules;
+  readonly #deps: HostDeps;
   /**
    * A hook that repairs the overlay port used for kernel forwarding. Returns whether a repair was
    * needed.
    */
   repairKernelPort: () => boolean = () => false;
-  readonly #fullTables = new FullTables();
+  readonly #fullTables = new KernelTableMonitor();
   #isUp = false;
   readonly #counters = {
     ruleRepairs: 0,
@@ -99,12 +99,12 @@ export class HostNetwork {
   };
 
   /** @throws {ConfigError} If the MTU is out of range. */
-  constructor(options: HostNetworkOptions, deps: HostModules) {
+  constructor(options: HostNetworkOptions, deps: HostDeps) {
     checkMtu(options.mtu);
     const { bridge, tapName, mtu, apiPorts, meshPort, dnsPort } = options;
     this.#options = options;
     this.#deps = deps;
-    this.filter = new FilterWriter(deps);
+    this.filter = new FirewallWriter(deps);
     this.#bridge = new Bridge({ bridge, tapName, mtu, peerMac: formatMac(options.peerMac) }, deps);
     this.#netfilter = options.filtersBridge ? new BridgeNetfilter(bridge, deps) : null;
     const routes = { bridge, meshPort };
@@ -114,12 +114,12 @@ export class HostNetwork {
       neighbours: () => this.#exposures.neighbours,
     });
     this.ipv6Forwarding = new Ipv6Forwarding(deps);
-    this.#attachments = new Attachments(this.#bridge, deps);
+    this.#attachments = new AttachmentScanner(this.#bridge, deps);
     const onPortRepair = (): void => {
       this.#counters.portRepairs += 1;
     };
     this.portSecurity = new PortSecurity(options.portSecurity, deps, this.filter, onPortRepair);
-    this.#exposures = new Exposures(
+    this.#exposures = new ExposureManager(
       {
         bridge,
         apiPorts,
@@ -170,10 +170,10 @@ export class HostNetwork {
    */
   setUpRules(): Promise<void> {
     return this.#queue.run(async () => {
-      await this.#exposures.layRules();
-      await this.#attachments.followMtu(this.#bridge.formerMtu);
+      await this.#exposures.installRules();
+      await this.#attachments.syncMtu(this.#bridge.previousMtu);
       const links = this.#bridge.links();
-      this.filterBridge();
+      this.ensureBridgeNetfilter();
       const bridge = guardedBridge(this.#bridge.require().bridge, links);
       await this.portSecurity.setUp(linkNames(links), () => this.#attachments.list(), bridge);
       this.routes.check();
@@ -218,7 +218,7 @@ export class HostNetwork {
     return this.#queue.run(async () => {
       const isNew = !this.#exposures.list().some((exposure) => exposure.cidr === cidr);
       const address = parseHostCidr(cidr);
-      const wider = automatic ? this.routes.widerFault(address) : null;
+      const wider = automatic ? this.routes.widerRouteConflict(address) : null;
       const problem = isNew ? (this.routes.addressCheck()(address) ?? wider) : null;
       if (problem !== null) throw new RequestError('network-taken', problem, 409);
       if (automatic && !isNew) return;
@@ -241,12 +241,12 @@ export class HostNetwork {
   }
 
   /** Updates the firewall rules for the LANs of `weave route`. Idempotent. */
-  setLans(lans: Lans): Promise<void> {
+  setLans(lans: LanNetworks): Promise<void> {
     return this.#queue.run(() => this.#exposures.setLans(lans));
   }
 
   /** Redirects DNS queries to the port that the DNS server listens on. Idempotent. */
-  setNameServer(server: NameServerPlace): Promise<void> {
+  setNameServer(server: DnsRedirect): Promise<void> {
     return this.#queue.run(() => this.#exposures.setNameServer(server));
   }
 
@@ -302,7 +302,7 @@ export class HostNetwork {
     if (await this.#bridge.repairPorts(links)) counters.bridgeRepairs += 1;
     if (await this.#bridge.repairTap(links)) counters.tapRepairs += 1;
     if (this.repairKernelPort()) counters.tapRepairs += 1;
-    this.#bridge.reportFaults(links);
+    this.#bridge.checkHairpin(links);
     const bridge = links.find(wanted) ?? this.#bridge.require().bridge;
     if (this.#exposures.isIncomplete(bridge)) {
       counters.addressRepairs += this.#exposures.repairAddresses(
@@ -311,15 +311,15 @@ export class HostNetwork {
       );
     }
     if (await this.#exposures.repairRules(links)) counters.ruleRepairs += 1;
-    this.routes.leadAnswers();
-    this.filterBridge();
+    this.routes.syncReplyRoutes();
+    this.ensureBridgeNetfilter();
     const { ip, netns } = this.#deps;
     const { health } = this.#deps.env;
-    ip.change(netns.host, this.#snooping.review(bridge, links, nowMs));
-    ip.change(netns.host, this.#aliases.review(bridge.name, links));
+    ip.change(netns.host, this.#snooping.planRepairs(bridge, links, nowMs));
+    ip.change(netns.host, this.#aliases.planRepairs(bridge.name, links));
     const guarded = guardedBridge(bridge, links);
-    await this.portSecurity.review(linkNames(links), guarded);
-    health.set('kernel table overflow', this.#fullTables.check(netns.readTables(netns.host)));
+    await this.portSecurity.reconcile(linkNames(links), guarded);
+    health.set('kernel table overflow', this.#fullTables.check(netns.readTableUsage(netns.host)));
     return totalRepairs(counters) > before;
   }
 
@@ -327,35 +327,31 @@ export class HostNetwork {
    * The reason why this host must receive all multicast regardless of IGMP reports, or null if
    * there is none. It is a sentence fragment, and is updated by `reconcile`.
    */
-  get groupsFault(): string | null {
-    return this.#snooping.hasOriginals ? 'it has containers attached by Weave Net 2' : null;
+  get floodMulticastReason(): string | null {
+    return this.#snooping.hasLegacyContainers ? 'it has containers attached by Weave Net 2' : null;
   }
 
   /**
    * Traces probe packets through the firewall and returns the verdicts.
    * @throws {RequestError} If the kernel cannot trace packets.
    */
-  askPacketFilter(queries: readonly PacketQuestion[]): Promise<PacketVerdict[]> {
+  probeFirewall(queries: readonly ProbePacket[]): Promise<PacketVerdict[]> {
     const { bridge } = this.#options;
     return this.#probeQueue.run(async () => {
       const workloads = await this.attachments();
-      return askPacketFilter(
-        queries,
-        { bridge, links: this.#bridge.links(), workloads },
-        this.#deps,
-      );
+      return probeFirewall(queries, { bridge, links: this.#bridge.links(), workloads }, this.#deps);
     });
   }
 
   /** The reason why network policies are not enforced between local pods, or null if they are. */
-  get policyFault(): string | null {
-    return this.#netfilter?.fault ?? null;
+  get policyProblem(): string | null {
+    return this.#netfilter?.problem ?? null;
   }
 
   /** Ensures that bridged packets between workloads traverse netfilter. Call this every second. */
-  filterBridge(): void {
+  ensureBridgeNetfilter(): void {
     if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
-    const problem = this.policyFault;
+    const problem = this.policyProblem;
     const what = 'network policies and Services do not work between pods on this host';
     this.#deps.env.health.set('bridge netfilter', problem && `${what}: ${problem}`);
   }
@@ -369,7 +365,7 @@ export class HostNetwork {
       this.#isUp = false;
       await this.filter.stop();
       this.#exposures.forget();
-      const leftovers = leftoversOn(this.#options.bridge, this.#deps);
+      const leftovers = hostLeftovers(this.#options.bridge, this.#deps);
       const problems = await removeLeftovers(leftovers);
       if (problems.length > 0) throw new WeaveError('reset-incomplete', problems.join('; '));
     });
@@ -380,10 +376,10 @@ export class HostNetwork {
   }
 }
 
-function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[]): GuardedBridge {
-  const others = links.filter((link) => link.master === name && !isOwnPort(link.name));
-  const otherPorts = others.map((link) => link.name);
-  return { mtu, mac, otherPorts, hasNetworks: !others.every(leadsToMachine) };
+function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[]): BridgeSnapshot {
+  const others = links.filter((link) => link.master === name && !isWeavePort(link.name));
+  const externalPorts = others.map((link) => link.name);
+  return { mtu, mac, externalPorts, hasNetworks: !others.every(isVmPort) };
 }
 
 const linkNames = (links: readonly LinkState[]): ReadonlySet<string> =>

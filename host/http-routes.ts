@@ -1,6 +1,6 @@
 /** The HTTP route that tests packets against the firewall, for `weave doctor` and `weave trace`. */
 import { z } from 'zod';
-import { MAX_PACKETS, PacketFilterEndpoints } from '../api/packet-filter.js';
+import { MAX_PROBE_PACKETS, PacketFilterEndpoints } from '../api/packet-filter.js';
 import { postRoute, type Route } from '../core/io/route-helpers.js';
 import type { HostNetwork } from './host-network.js';
 
@@ -21,14 +21,14 @@ const packetFilterRequest = z.strictObject({
         protocol: z.enum(['tcp', 'udp'], 'expected tcp or udp'),
       }),
     )
-    .max(MAX_PACKETS, `expected at most ${MAX_PACKETS} packets`),
+    .max(MAX_PROBE_PACKETS, `expected at most ${MAX_PROBE_PACKETS} packets`),
 });
 
-export const hostRoutes = (host: Pick<HostNetwork, 'askPacketFilter'>): Route[] => [
+export const hostRoutes = (host: Pick<HostNetwork, 'probeFirewall'>): Route[] => [
   postRoute(
     PacketFilterEndpoints.probe,
     packetFilterRequest,
-    async ({ packets }) => ({ verdicts: await host.askPacketFilter(packets) }),
+    async ({ packets }) => ({ verdicts: await host.probeFirewall(packets) }),
     { mayBlock: true },
   ),
 ];

@@ -8,20 +8,20 @@ import type { Mac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { StoredState } from '../core/stored-state.js';
 import { readBridgeMac } from './bridge/bridge.js';
-import { createHostModules } from './create-host-modules.js';
+import { createHostDeps } from './create-host-modules.js';
 import { HostNetwork, type HostNetworkOptions } from './host-network.js';
 import { hostRoutes } from './http-routes.js';
-import type { HostModules } from './linux/host-modules.js';
+import type { HostDeps } from './linux/host-modules.js';
 import { DEFAULT_TAP_NAME } from './linux/interface-names.js';
 import { hostMetrics } from './metrics.js';
 import type { HostOwnConfig } from './options.js';
 import type { HostState } from './state.js';
 
 export { handleDeviceEvent } from './bridge/device-events.js';
-export { createHostModules } from './create-host-modules.js';
-export { LOOPED_LIMIT } from './firewall/traffic-limit.js';
+export { createHostDeps } from './create-host-modules.js';
+export { LOOPED_PORT_FRAMES_PER_SECOND } from './firewall/traffic-limit.js';
 export type { HostNetwork } from './host-network.js';
-export { leftoversOn, listLeftovers, removeLeftovers } from './leftovers.js';
+export { hostLeftovers, listLeftovers, removeLeftovers } from './leftovers.js';
 export { DEFAULT_TAP_NAME, KERNEL_PORT_NAME } from './linux/interface-names.js';
 export { StateLock } from './state-lock.js';
 
@@ -39,7 +39,7 @@ export interface HostConfig extends HostOwnConfig {
   readonly kubernetes: { readonly isSecond: boolean } | null;
 }
 
-export interface HostDeps {
+export interface HostFeatureDeps {
   readonly env: Env;
   readonly store: StoredState<HostState>;
   readonly engines: ContainerEngines;
@@ -47,11 +47,11 @@ export interface HostDeps {
   readonly chooseName: (bridgeMac: Mac | null) => PeerName;
 }
 
-export interface Host extends Feature {
+export interface HostFeature extends Feature {
   /** The peer name, which is also the MAC address of a newly created bridge. */
   readonly name: PeerName;
   readonly host: HostNetwork;
-  readonly hostModules: HostModules;
+  readonly hostDeps: HostDeps;
   /** Returns whether the bridge exists in the network namespace of this process. */
   hasBridge(): boolean;
   /**
@@ -59,34 +59,34 @@ export interface Host extends Feature {
    * @param onChecked Called after each check with the reason why multicast snooping cannot be
    *   relied on, or null if it can.
    */
-  watch(onChecked: (groupsFault: string | null) => void): void;
+  watch(onChecked: (floodMulticastReason: string | null) => void): void;
 }
 
 /** Creates the feature. Nothing on the host changes until `host.setUpBridge` is called. */
-export function createHost(config: HostConfig, deps: HostDeps): Host {
+export function createHost(config: HostConfig, deps: HostFeatureDeps): HostFeature {
   const { bridge, mtu, procPath } = config;
   const { env, engines } = deps;
   const ipv6Range = config.ipam?.ipv6Range ?? null;
-  const hostModules = createHostModules({ procPath, engines, ipv6Range, bridge, mtu }, env);
-  const name = deps.chooseName(readBridgeMac(bridge, hostModules));
-  const host = new HostNetwork(networkOptions(config, name, deps.store), hostModules);
+  const hostDeps = createHostDeps({ procPath, engines, ipv6Range, bridge, mtu }, env);
+  const name = deps.chooseName(readBridgeMac(bridge, hostDeps));
+  const host = new HostNetwork(networkOptions(config, name, deps.store), hostDeps);
   return {
     name,
     host,
-    hostModules,
+    hostDeps,
     routes: hostRoutes(host),
     report: () => ({
       extras: { Ports: host.portSecurity.report() },
       diagnostics: { Host: host.counters() },
     }),
     metrics: hostMetrics,
-    hasBridge: () => readBridgeMac(bridge, hostModules) !== null,
+    hasBridge: () => readBridgeMac(bridge, hostDeps) !== null,
     watch: (onChecked) => {
       env.scheduler.every(5000, 'host network reconciliation', async () => {
         await host.reconcile();
-        onChecked(host.groupsFault);
+        onChecked(host.floodMulticastReason);
       });
-      env.scheduler.every(1000, 'bridge netfilter check', () => host.filterBridge());
+      env.scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
     },
     stop: () => host.filter.stop(),
   };

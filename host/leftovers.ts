@@ -9,16 +9,16 @@ import { existsSync, readdirSync, readFileSync, readlinkSync, rmSync } from 'nod
 import { join } from 'node:path';
 import {
   CONFLIST_FILE,
-  LIBRARY_FOLDER,
-  OLD_CONFIG_FILE,
+  LEGACY_CNI_CONFIG_FILE,
+  LIBC_DIRECTORY,
   PLUGIN_FILE_PREFIX,
   PLUGIN_NAMES,
-  REFERENCE_PREFIX,
-  SUSPENDED_FILE,
+  REFERENCE_PLUGIN_PREFIX,
+  SUSPENDED_CONFLIST_FILE,
 } from '../api/cni-conflist.js';
 import {
   INTERFACE_PREFIX,
-  isOwnUnit,
+  isWeaveRouterUnit,
   NFT_TABLE,
   NPC_NFT_TABLE,
   PLUGIN_SOCKETS,
@@ -27,29 +27,29 @@ import {
   RULE_TABLE,
 } from '../api/host-resources.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
-import { HOSTS_FILE, meshHosts, withMeshHosts } from '../core/etc-hosts-of-host.js';
+import { HOSTS_FILE, managedHostsLines, withMeshHosts } from '../core/etc-hosts-of-host.js';
 import { editFile, readIfFile } from '../core/io/edit-file.js';
 import {
-  hostFile,
-  hostRootOf,
+  hostRootForNetns,
+  listManagedResolvConfs,
   removeResolver,
-  writtenResolvers,
+  resolveHostPath,
 } from '../core/io/netns-resolver.js';
 import type { ListedChain } from '../core/nftables.js';
-import { Attachments } from './bridge/list-workloads.js';
-import { formerNeighbourLimits } from './bridge/sysctls.js';
-import { ownPrefix, placeOf } from './firewall/foreign-chain-scripts.js';
-import { removeOwnChain } from './firewall/foreign-chains.js';
-import type { HostModules, TableName } from './linux/host-modules.js';
+import { AttachmentScanner } from './bridge/list-workloads.js';
+import { restoredNeighbourLimits } from './bridge/sysctls.js';
+import { acceptChainPrefix, toChainRef } from './firewall/foreign-chain-scripts.js';
+import { removeAcceptChain } from './firewall/foreign-chains.js';
+import type { HostDeps, TableName } from './linux/host-modules.js';
 import { HOST_PORT_GROUP, WORKLOAD_PORT_GROUP } from './linux/interface-names.js';
-import { lanRoutes } from './linux/lan-routes.js';
+import { describeLanRoutes } from './linux/lan-routes.js';
 import type { LinkState } from './linux/link-state.js';
-import { answerRoutes } from './linux/reply-routes.js';
-import { underlayRoutes } from './linux/underlay-routes.js';
+import { describeReplyRoutes } from './linux/reply-routes.js';
+import { describeUnderlayRoutes } from './linux/underlay-routes.js';
 
 export interface Leftover {
   /** A human-readable name for this kind of resource. */
-  readonly what: string;
+  readonly description: string;
   /** Returns a description of each existing instance, including duplicates. */
   find(): readonly string[];
   /** Removes all instances. */
@@ -60,8 +60,8 @@ export interface Leftover {
  * Returns the kinds of resources to remove, in removal order. This includes every `vethwe*`
  * interface, even those created by Weave Net 2, but not Weave Net 2's iptables rules.
  */
-export function leftoversOn(bridge: string, deps: HostModules): readonly Leftover[] {
-  const root = hostRootOf(deps.netns.host.inode);
+export function hostLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
+  const root = hostRootForNetns(deps.netns.host.inode);
   return [
     ...firewallLeftovers(bridge, deps),
     ...kernelLeftovers(bridge, deps),
@@ -82,28 +82,28 @@ const TABLES: readonly TableName[] = [
   { family: 'bridge', name: RULE_TABLE },
 ];
 
-function firewallLeftovers(bridge: string, deps: HostModules): readonly Leftover[] {
+function firewallLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
   const { nft, netns } = deps;
   const { host } = netns;
   const chains = (): readonly ListedChain[] => nft.listChains(host);
-  const isOurs = ({ name }: ListedChain): boolean => name.startsWith(ownPrefix(bridge));
+  const isOurs = ({ name }: ListedChain): boolean => name.startsWith(acceptChainPrefix(bridge));
   const tables = (): string[] =>
     TABLES.filter((table) => nft.fingerprint(host, [table]) !== '').map(
       ({ family, name }) => `${family} ${name}`,
     );
   return [
     {
-      what: 'rules in other firewalls',
+      description: 'rules in other firewalls',
       find: () =>
         chains()
           .filter(isOurs)
-          .flatMap((chain) => placeOf(chain)?.key ?? []),
+          .flatMap((chain) => toChainRef(chain)?.key ?? []),
       remove: async () => {
-        for (const own of chains().filter(isOurs)) await removeOwnChain(own, chains(), deps);
+        for (const own of chains().filter(isOurs)) await removeAcceptChain(own, chains(), deps);
       },
     },
     {
-      what: 'nftables tables',
+      description: 'nftables tables',
       find: tables,
       remove: () =>
         nft.apply(
@@ -116,7 +116,7 @@ function firewallLeftovers(bridge: string, deps: HostModules): readonly Leftover
   ];
 }
 
-function kernelLeftovers(bridge: string, deps: HostModules): readonly Leftover[] {
+function kernelLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
   const { ip, netns, sysctl } = deps;
   const { host } = netns;
   const isOurs = ({ name, group }: LinkState): boolean =>
@@ -124,32 +124,36 @@ function kernelLeftovers(bridge: string, deps: HostModules): readonly Leftover[]
     name.startsWith(INTERFACE_PREFIX) ||
     [HOST_PORT_GROUP, WORKLOAD_PORT_GROUP].includes(group);
   const links = (): LinkState[] => ip.links(host).filter(isOurs);
-  const limits = () => formerNeighbourLimits((key) => sysctl.read(host, key));
+  const limits = () => restoredNeighbourLimits((key) => sysctl.read(host, key));
   return [
     {
-      what: 'routes',
-      find: () => [...answerRoutes(host), ...underlayRoutes(host), ...lanRoutes(host)],
+      description: 'routes',
+      find: () => [
+        ...describeReplyRoutes(host),
+        ...describeUnderlayRoutes(host),
+        ...describeLanRoutes(host),
+      ],
       remove: () => {
-        ip.leadAnswers(host, null, true);
-        ip.leadToLans(host, { routes: [], sources: [] });
-        ip.keepUnderlay(host, null);
+        ip.syncReplyRoutes(host, null, true);
+        ip.syncLanRoutes(host, { routes: [], sources: [] });
+        ip.syncUnderlayRoutes(host, null);
       },
     },
     {
-      what: 'interfaces',
+      description: 'interfaces',
       find: () => links().map(({ name }) => name),
       remove: async () => {
         const all = ip.links(host);
         const found = all.find(({ name }) => name === bridge);
         // Remove the rules inside workloads first, because workloads are found through their ports.
         const workloads = { require: () => ({ bridge: found as LinkState, links: all }) };
-        if (found !== undefined) await new Attachments(workloads, deps).removeRules();
+        if (found !== undefined) await new AttachmentScanner(workloads, deps).removeRules();
         const ends = await Promise.allSettled(links().map(({ index }) => ip.remove(index)));
         for (const end of ends) if (end.status === 'rejected') throw end.reason;
       },
     },
     {
-      what: 'sysctls',
+      description: 'sysctls',
       find: () => limits().map(([key]) => key),
       remove: () => sysctl.writeAll(host, limits()),
     },
@@ -158,17 +162,21 @@ function kernelLeftovers(bridge: string, deps: HostModules): readonly Leftover[]
 
 /** Returns the resources in the host's file system, which is mounted at `root`. */
 function fileLeftovers(root: string): readonly Leftover[] {
-  const hosts = (): string => hostFile(root, HOSTS_FILE);
+  const hosts = (): string => resolveHostPath(root, HOSTS_FILE);
   const sockets = Object.values(PLUGIN_SOCKETS);
   /** The symlink that enables the service. Its location follows from the unit's `WantedBy`. */
   const unit = '/etc/systemd/system/multi-user.target.wants/weave.service';
   return [
     {
-      what: `lines in ${HOSTS_FILE}`,
-      find: () => meshHosts(readIfFile(hosts()) ?? ''),
+      description: `lines in ${HOSTS_FILE}`,
+      find: () => managedHostsLines(readIfFile(hosts()) ?? ''),
       remove: () => editFile(hosts(), (text) => withMeshHosts(text, []), { encoding: 'latin1' }),
     },
-    files('resolv.conf files of network namespaces', () => writtenResolvers(root), removeResolver),
+    files(
+      'resolv.conf files of network namespaces',
+      () => listManagedResolvConfs(root),
+      removeResolver,
+    ),
     files('Docker plugin sockets', () => {
       // Skip sockets that are in use. A router that is shutting down removes its own sockets.
       const used = readFileSync('/proc/net/unix', 'utf8');
@@ -176,28 +184,30 @@ function fileLeftovers(root: string): readonly Leftover[] {
       return idle.map((path) => `${root}${path}`).filter(existsSync);
     }),
     files('enabled systemd unit', () =>
-      isOwnUnit(readIfFile(unit) ?? '') ? [`${root}${unit}`] : [],
+      isWeaveRouterUnit(readIfFile(unit) ?? '') ? [`${root}${unit}`] : [],
     ),
-    cniConfiguration(`${root}/etc/cni/net.d`),
-    cniPlugins(`${root}/opt/cni/bin`),
+    cniConfigLeftover(`${root}/etc/cni/net.d`),
+    cniPluginsLeftover(`${root}/opt/cni/bin`),
   ];
 }
 
 /** Describes Weave Net's CNI configuration files in the runtime's configuration directory. */
-export const cniConfiguration = (directory: string): Leftover =>
+export const cniConfigLeftover = (directory: string): Leftover =>
   files('CNI configuration', () =>
-    filesIn(directory, (name) => [CONFLIST_FILE, SUSPENDED_FILE, OLD_CONFIG_FILE].includes(name)),
+    filesIn(directory, (name) =>
+      [CONFLIST_FILE, SUSPENDED_CONFLIST_FILE, LEGACY_CNI_CONFIG_FILE].includes(name),
+    ),
   );
 
 /** Describes Weave Net's CNI plugin files in the runtime's plugin directory. */
-export const cniPlugins = (directory: string): Leftover =>
+export const cniPluginsLeftover = (directory: string): Leftover =>
   files('CNI plugins', () =>
     filesIn(
       directory,
       (name) =>
-        [...PLUGIN_NAMES, LIBRARY_FOLDER].includes(name) ||
+        [...PLUGIN_NAMES, LIBC_DIRECTORY].includes(name) ||
         [name, linkTarget(join(directory, name))].some(
-          (file) => file.startsWith(PLUGIN_FILE_PREFIX) || file.startsWith(REFERENCE_PREFIX),
+          (file) => file.startsWith(PLUGIN_FILE_PREFIX) || file.startsWith(REFERENCE_PLUGIN_PREFIX),
         ),
     ),
   );
@@ -207,7 +217,7 @@ const files = (
   find: () => string[],
   remove = (path: string): void => rmSync(path, { recursive: true, force: true }),
 ): Leftover => ({
-  what,
+  description: what,
   find,
   remove: () => {
     for (const path of find()) remove(path);
@@ -238,7 +248,7 @@ const NO_SUCH_FEATURE = ['EPROTONOSUPPORT', 'EAFNOSUPPORT', 'EOPNOTSUPP', 'EINVA
  * Returns the existing instances of a resource.
  * @throws {WeaveError} `leftovers-unknown` if they cannot be listed.
  */
-function found({ what, find }: Leftover): readonly string[] {
+function found({ description: what, find }: Leftover): readonly string[] {
   try {
     return find();
   } catch (error) {
@@ -253,7 +263,7 @@ function found({ what, find }: Leftover): readonly string[] {
  * @throws {WeaveError} `leftovers-unknown` if any kind of resource cannot be listed.
  */
 export const listLeftovers = (leftovers: readonly Leftover[]): string[] =>
-  leftovers.flatMap((leftover) => found(leftover).map((one) => `${leftover.what}: ${one}`));
+  leftovers.flatMap((leftover) => found(leftover).map((one) => `${leftover.description}: ${one}`));
 
 /**
  * Removes all resources. Returns an error message for each kind that could not be listed or
@@ -276,5 +286,5 @@ async function remove(leftover: Leftover): Promise<void> {
     reason = errorText(error);
   }
   const left = found(leftover).join(', ');
-  if (left !== '') throw new Error(`cannot remove ${leftover.what} (${left}): ${reason}`);
+  if (left !== '') throw new Error(`cannot remove ${leftover.description} (${left}): ${reason}`);
 }

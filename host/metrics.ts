@@ -15,6 +15,6 @@ export const hostMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_pods_closed',
     'Pods isolated until their network policies are applied.',
-    ({ WeaveNet: extras }) => extras?.Ports?.Closed ?? 0,
+    ({ WeaveNet: extras }) => extras?.Ports?.Isolated ?? 0,
   ),
 ];

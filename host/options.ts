@@ -4,24 +4,33 @@
  */
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { DEFAULT_MTU } from '../core/limits.js';
-import { flag, integer, oneOf, path, text, type ValuesOf, value } from '../core/option-spec.js';
+import {
+  filePath,
+  flagOption,
+  integerInRange,
+  oneOf,
+  type ParsedOptions,
+  parsedString,
+  valueOption,
+} from '../core/option-spec.js';
 
 /**
  * Accepts only the default bridge name, which Weave Net 2's script always passes. The name is fixed
  * because network manager configuration, firewall advice and offline commands depend on it.
  */
-const bridgeName = text(`"${DEFAULT_BRIDGE_NAME}", the only supported bridge name`, (value) =>
-  value === DEFAULT_BRIDGE_NAME ? value : undefined,
+const bridgeName = parsedString(
+  `"${DEFAULT_BRIDGE_NAME}", the only supported bridge name`,
+  (value) => (value === DEFAULT_BRIDGE_NAME ? value : undefined),
 );
 
 export const bridgeOptions = {
-  'weave-bridge': value(
+  'weave-bridge': valueOption(
     bridgeName,
     'accepted for compatibility with Weave Net 2; the bridge name cannot be changed',
     DEFAULT_BRIDGE_NAME,
   ),
-  mtu: value(
-    integer(576, 65535, true),
+  mtu: valueOption(
+    integerInRange(576, 65535, true),
     `bridge MTU; 0 keeps the MTU of an existing bridge, or uses ${DEFAULT_MTU} for a new one`,
     '0',
     'WEAVE_MTU',
@@ -29,14 +38,14 @@ export const bridgeOptions = {
 };
 
 export const ipv6RouterOptions = {
-  'allow-ipv6-routers': flag(
+  'allow-ipv6-routers': flagOption(
     'allow workloads to send router advertisements and DHCPv6 replies; set on all hosts',
     'WEAVE_ALLOW_IPV6_ROUTERS',
   ),
 };
 
 export const portSecurityOptions = {
-  'port-security': value(
+  'port-security': valueOption(
     oneOf(['pods', 'off']),
     'pods: restrict Kubernetes pods to their own source addresses; off: allow any address',
     'pods',
@@ -45,10 +54,10 @@ export const portSecurityOptions = {
 };
 
 export const procPathOptions = {
-  'proc-path': value(path, "mount point of the host's /proc", '/proc'),
+  'proc-path': valueOption(filePath, "mount point of the host's /proc", '/proc'),
 };
 
-type HostValues = ValuesOf<
+type HostValues = ParsedOptions<
   typeof bridgeOptions &
     typeof ipv6RouterOptions &
     typeof portSecurityOptions &

@@ -29,9 +29,9 @@ export class StateLock {
    * @param options.dbPrefix The value of `--db-prefix`. The lock file's path is this prefix
    *   followed by `lock`.
    */
-  constructor(options: { readonly dbPrefix: string }, modules: { readonly clock: Clock }) {
+  constructor(options: { readonly dbPrefix: string }, deps: { readonly clock: Clock }) {
     this.path = `${options.dbPrefix}${StateFile.lock}`;
-    this.#clock = modules.clock;
+    this.#clock = deps.clock;
   }
 
   /**

@@ -9,78 +9,89 @@
  * Source: docs/reference/ipam.md.
  */
 import { strict as assert } from 'node:assert';
-import { earliest, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type Timeout } from '../core/clock.js';
 import { RequestError } from '../core/errors.js';
 import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import type { PeerName } from '../core/peer-name.js';
-import type { GossipData, StateParts } from '../mesh/gossip-channel.js';
-import { Holdings } from './allocation/holdings.js';
-import { Requests } from './allocation/requests.js';
-import { Arrival } from './arrival-gate.js';
-import { explain } from './explain-problems.js';
+import type { DigestibleState, GossipData } from '../mesh/gossip-channel.js';
+import { AllocationState } from './allocation/allocation-state.js';
+import { PendingRequests } from './allocation/requests.js';
+import { ArrivalGate } from './arrival-gate.js';
+import { explainIpamProblems } from './explain-problems.js';
 import {
   type AllocateRequest,
   ANONYMOUS_IDENT,
   type ClaimRequest,
   EXPOSE_IDENT,
+  type ExistingAllocation,
   IPAM_CHANNEL,
   type IpamAction,
   type IpamChange,
+  type IpamDeps,
   type IpamFinding,
   type IpamGauges,
-  type IpamMachine,
-  type IpamModules,
   type IpamOptions,
   type IpamSnapshot,
+  type IpamStateMachine,
   type IpamStatus,
   type OwnedAddresses,
-  type PreClaim,
-  type RemovalOptions,
+  type PeerRemovalOptions,
   type RequestId,
   type RestoreOutcome,
-  type StrangerStatus,
+  type UnmanagedAddressStatus,
 } from './interfaces.js';
-import { Hold } from './may-allocate.js';
-import { Outbox } from './outbox.js';
+import { AllocationGate } from './may-allocate.js';
+import { IpamActionQueue } from './outbox.js';
 import { encodeUnicast } from './peers/codec.js';
-import { Election } from './peers/election.js';
-import { Peers } from './peers/peers.js';
+import { InitialSplitElection } from './peers/election.js';
+import { IpamPeerTable } from './peers/peers.js';
 import { RangeHandshakes } from './peers/range-handshake.js';
-import { Signatures } from './peers/signatures.js';
-import { Departures } from './removal/departures.js';
-import { READINESS } from './ring/choose-ring.js';
-import { RingGossip, StateNews } from './ring-gossip.js';
-import { restoreSnapshot, type SnapshotParts, takeHead, takeSnapshot } from './snapshot.js';
-import { contains, hostRangeOf, rangeOf } from './space/range.js';
-import { subtract } from './space/space.js';
-import { Strangers } from './space/stranger-addresses.js';
-import { buildGauges, buildStatus, conflictOf, type StatusParts, strandedOf } from './status.js';
+import { IpamSignatures } from './peers/signatures.js';
+import { PeerDepartures } from './removal/departures.js';
+import { RING_YIELD_WEIGHTS } from './ring/choose-ring.js';
+import { IpamGossipUpdate, RingGossip } from './ring-gossip.js';
+import {
+  type IpamSnapshotInputs,
+  restoreSnapshot,
+  snapshotWithoutAllocations,
+  takeSnapshot,
+} from './snapshot.js';
+import { cidrToHostRange, cidrToRange, rangeContains } from './space/range.js';
+import { subtractRanges } from './space/space.js';
+import { UnmanagedAddresses } from './space/unmanaged-addresses.js';
+import {
+  buildIpamGauges,
+  buildIpamStatus,
+  describeAddressConflict,
+  type IpamStatusInputs,
+  listStrandedAddresses,
+} from './status.js';
 import { DEFAULT_TUNING, type IpamTuning, TICK_MS } from './tuning.js';
 
-export class Allocator implements IpamMachine {
+export class Allocator implements IpamStateMachine {
   readonly name = IPAM_CHANNEL;
   /** The gossip state has a single part, because a ring is always merged as a whole. */
-  readonly parts: StateParts = {
+  readonly parts: DigestibleState = {
     digests: () => new Map([[0, this.#ringGossip.digestState()]]),
     stateOf: () => this.#gossipData,
   };
   readonly counters: Record<string, number> = {};
   readonly #options: IpamOptions;
-  readonly #peers: Peers;
-  readonly #holdings: Holdings;
-  readonly #requests: Requests;
-  readonly #departures: Departures;
-  readonly #signatures: Signatures;
+  readonly #peers: IpamPeerTable;
+  readonly #holdings: AllocationState;
+  readonly #requests: PendingRequests;
+  readonly #departures: PeerDepartures;
+  readonly #signatures: IpamSignatures;
   readonly #handshakes: RangeHandshakes;
-  readonly #gate: Hold;
-  readonly #arrival = new Arrival();
-  readonly #unmanaged = new Strangers();
+  readonly #gate: AllocationGate;
+  readonly #arrival = new ArrivalGate();
+  readonly #unmanaged = new UnmanagedAddresses();
   readonly #tuning: IpamTuning;
-  readonly #outbox: Outbox;
+  readonly #outbox: IpamActionQueue;
   readonly #ringGossip: RingGossip;
   readonly #gossipData: GossipData;
-  readonly #election: Election;
+  readonly #election: InitialSplitElection;
   #uid: bigint;
   #nextId = 1;
   #tickAtMs: number | null = null;
@@ -93,63 +104,66 @@ export class Allocator implements IpamMachine {
   /** Fingerprint of the last persisted state, excluding allocations. Used to detect changes. */
   #storedKey = '';
 
-  constructor(options: IpamOptions, modules: IpamModules, tuning: IpamTuning = DEFAULT_TUNING) {
+  constructor(options: IpamOptions, deps: IpamDeps, tuning: IpamTuning = DEFAULT_TUNING) {
     this.#options = options;
     this.#uid = options.uid;
     const { localPeer } = options;
     const count = (event: string): void => {
       this.counters[event] = (this.counters[event] ?? 0) + 1;
     };
-    this.#gossipData = new StateNews(() => this.#ringGossip.encodeState(this.#nowMs));
-    this.#outbox = new Outbox({ news: this.#gossipData, takeChange: () => this.#takeChange() });
+    this.#gossipData = new IpamGossipUpdate(() => this.#ringGossip.encodeState(this.#nowMs));
+    this.#outbox = new IpamActionQueue({
+      news: this.#gossipData,
+      takeChange: () => this.#takeChange(),
+    });
     const outbox = this.#outbox;
-    this.#signatures = new Signatures(localPeer, modules);
-    this.#peers = new Peers(options, modules.mesh);
+    this.#signatures = new IpamSignatures(localPeer, deps);
+    this.#peers = new IpamPeerTable(options, deps.mesh);
     const peers = this.#peers;
     this.#tuning = tuning;
-    this.#holdings = new Holdings(
-      { localPeer, universe: rangeOf(options.universe), tuning },
+    this.#holdings = new AllocationState(
+      { localPeer, universe: cidrToRange(options.universe), tuning },
       {
         peers,
         blocked: () => [...this.#handshakes.shared.blocked, ...this.#unmanaged.ranges],
-        isHeldBy: (peer, address) => this.#handshakes.partners.isHeldBy(peer, address),
-        outweighs: (...claim) => this.#handshakes.partners.outweighs(...claim),
-        support: (nowMs) => this.#handshakes.partners.support(nowMs),
+        isHeldBy: (peer, address) => this.#handshakes.claims.isHeldBy(peer, address),
+        outweighs: (...claim) => this.#handshakes.claims.outweighs(...claim),
+        support: (nowMs) => this.#handshakes.claims.support(nowMs),
         askOwners: (nowMs) => this.#handshakes.askOwners(nowMs),
-        noteCopy: (from, objects) => this.#handshakes.partners.noteCopy(from, objects),
-        isMisled: () => this.#handshakes.partners.isMisled,
+        noteCopy: (from, objects) => this.#handshakes.claims.noteCopy(from, objects),
+        isMisled: () => this.#handshakes.claims.isMisled,
         count,
         warn: (text, fields) => outbox.log('warn', text, fields),
       },
     );
     const holdings = this.#holdings;
-    this.#departures = new Departures(
+    this.#departures = new PeerDepartures(
       { localPeer, takeOverIncrement: tuning.takeOverIncrement },
       {
         peers,
         holdings,
         outbox,
-        random: modules.random,
+        random: deps.random,
         isMember: (peer) => this.#signatures.hasKey(peer),
         send: (to, ballot) => this.#ringGossip.sendRing(to, this.#nowMs, ballot),
         onTaken: () => this.#ringChanged(this.#nowMs, true),
-        onLeft: () => this.#handshakes.tellAll(this.#nowMs),
+        onLeft: () => this.#handshakes.sendToAll(this.#nowMs),
       },
     );
-    this.#handshakes = this.#makeHandshakes(modules);
+    this.#handshakes = this.#makeHandshakes(deps);
     const handshakes = this.#handshakes;
-    this.#gate = new Hold(localPeer);
+    this.#gate = new AllocationGate(localPeer);
     const isHeld = (): boolean => this.#gate.reason !== null;
     this.#election = this.#makeElection();
-    this.#requests = new Requests({
+    this.#requests = new PendingRequests({
       holdings,
       peers,
       outbox,
       handshakes,
-      random: modules.random,
+      random: deps.random,
       onRingNeeded: () => this.#election.start(),
       isHeld,
-      hasEnded: modules.hasEnded ?? (() => false),
+      hasEnded: deps.hasEnded ?? (() => false),
       count,
     });
     this.#ringGossip = new RingGossip(localPeer, {
@@ -169,14 +183,14 @@ export class Allocator implements IpamMachine {
 
   start(
     snapshot: IpamSnapshot | null,
-    preClaims: readonly PreClaim[],
+    preClaims: readonly ExistingAllocation[],
     nowMs: number,
   ): RestoreOutcome {
     assert(this.#tickAtMs === null, 'the allocator has already been started');
     this.#nowMs = nowMs;
     this.#tickAtMs = nowMs + TICK_MS;
     const { localPeer, init, universe } = this.#options;
-    const outcome = restoreSnapshot(snapshot, localPeer, rangeOf(universe), this.#holdings);
+    const outcome = restoreSnapshot(snapshot, localPeer, cidrToRange(universe), this.#holdings);
     if (snapshot !== null && outcome === 'restored') {
       this.#uid = BigInt(snapshot.uid);
       this.#peers.learnReclaim(snapshot.reclaimAfterMs);
@@ -186,7 +200,7 @@ export class Allocator implements IpamMachine {
     if (restored) this.#election.end();
     else if (init.mode === 'seed' && init.peers.length > 0) this.#createRing(init.peers);
     this.#gate.start(nowMs);
-    if (restored) this.#gate.doubt(nowMs, this.#tuning.startHoldMs);
+    if (restored) this.#gate.requireConfirmation(nowMs, this.#tuning.startHoldMs);
     for (const { ident, cidr, watched } of preClaims) {
       this.#holdings.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
     }
@@ -209,7 +223,7 @@ export class Allocator implements IpamMachine {
     return this.#request(what, nowMs, (id) => this.#requests.claim(id, request, nowMs));
   }
 
-  adopt({ ident, cidr, watched }: PreClaim, nowMs: number): void {
+  adopt({ ident, cidr, watched }: ExistingAllocation, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#unmanaged.forget(cidr.address);
     this.#holdings.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
@@ -222,7 +236,7 @@ export class Allocator implements IpamMachine {
     return this.#request('Prime request', nowMs, (id) => this.#requests.prime(id));
   }
 
-  takeOver(peer: string, options: RemovalOptions, nowMs: number): RequestId {
+  takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): RequestId {
     this.handlePeersChanged(nowMs);
     return this.#request('Take-over', nowMs, (id) =>
       this.#departures.takeOver(peer, id, options, nowMs),
@@ -252,8 +266,10 @@ export class Allocator implements IpamMachine {
   }
 
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
-    const range = hostRangeOf(subnet ?? this.#options.defaultSubnet);
-    return this.#holdings.owned.cidrsOf(ident).filter(({ address }) => contains(range, address));
+    const range = cidrToHostRange(subnet ?? this.#options.defaultSubnet);
+    return this.#holdings.owned
+      .cidrsOf(ident)
+      .filter(({ address }) => rangeContains(range, address));
   }
 
   list(): readonly OwnedAddresses[] {
@@ -268,7 +284,7 @@ export class Allocator implements IpamMachine {
     return this.#holdings.space.nextFree(after, count);
   }
 
-  noteStranger(stranger: StrangerStatus, nowMs: number): boolean {
+  recordUnmanaged(stranger: UnmanagedAddressStatus, nowMs: number): boolean {
     const isNew = !this.#unmanaged.list.some(({ address }) => address === stranger.address);
     const isCredible = this.#unmanaged.note(stranger, nowMs);
     if (!isNew) return isCredible;
@@ -283,23 +299,23 @@ export class Allocator implements IpamMachine {
     return isCredible;
   }
 
-  strangers(): readonly StrangerStatus[] {
+  unmanagedAddresses(): readonly UnmanagedAddressStatus[] {
     return this.#unmanaged.list;
   }
 
-  forgetStranger(address: Ipv4, nowMs: number): void {
+  forgetUnmanaged(address: Ipv4, nowMs: number): void {
     this.#unmanaged.forget(address);
     this.#requests.retry(nowMs);
     this.#finish(nowMs);
   }
 
-  cancelOf(ident: string, nowMs: number): void {
-    this.#requests.cancelOf(ident);
+  cancelRequestsFor(ident: string, nowMs: number): void {
+    this.#requests.cancelRequestsFor(ident);
     this.#finish(nowMs);
   }
 
   workloadGone(ident: string, nowMs: number): void {
-    this.#requests.cancelOf(ident);
+    this.#requests.cancelRequestsFor(ident);
     if (!this.#holdings.owned.isWatched(ident)) return;
     this.#releaseAll(ident);
     this.#released(nowMs);
@@ -317,15 +333,15 @@ export class Allocator implements IpamMachine {
     const owners = this.#holdings.ring.owners();
     this.#peers.refresh(owners, nowMs);
     this.#peers.prune(owners);
-    this.#handshakes.meet(this.#peers.known, nowMs);
+    this.#handshakes.updateTopology(this.#peers.known, nowMs);
     this.#updateGate(nowMs);
   }
 
-  handleStandstill(nowMs: number, isCertain: boolean): void {
+  handleStall(nowMs: number, isCertain: boolean): void {
     this.#nowMs = nowMs;
     this.#outbox.log('warn', 'process was stalled or suspended; reconfirming IP ranges with peers');
     const { standstillHoldMs, startHoldMs } = this.#tuning;
-    this.#gate.doubt(nowMs, isCertain ? standstillHoldMs : startHoldMs);
+    this.#gate.requireConfirmation(nowMs, isCertain ? standstillHoldMs : startHoldMs);
     this.#handshakes.renew(nowMs);
     this.#finish(nowMs);
   }
@@ -379,7 +395,7 @@ export class Allocator implements IpamMachine {
     if (this.#tickAtMs === null) return null;
     const others = Math.min(this.#election.nextRepeatMs, this.#handshakes.nextTimeoutMs());
     const next = this.#requests.nextTimeout(Math.min(this.#tickAtMs, others));
-    return earliest(next, this.#arrival.nextTimeout());
+    return earliestTimeout(next, this.#arrival.nextTimeout());
   }
 
   pollAction(): IpamAction | null {
@@ -387,11 +403,11 @@ export class Allocator implements IpamMachine {
   }
 
   status(nowMs: number): IpamStatus {
-    return buildStatus(this.#statusParts(), nowMs);
+    return buildIpamStatus(this.#statusParts(), nowMs);
   }
 
   gauges(): IpamGauges {
-    return buildGauges(this.#statusParts());
+    return buildIpamGauges(this.#statusParts());
   }
 
   get isArriving(): boolean {
@@ -400,7 +416,7 @@ export class Allocator implements IpamMachine {
   }
 
   explain(nowMs: number): readonly IpamFinding[] {
-    return explain(this.#statusParts(), this.status(nowMs), nowMs);
+    return explainIpamProblems(this.#statusParts(), this.status(nowMs), nowMs);
   }
 
   #takeChange(): IpamChange {
@@ -409,13 +425,13 @@ export class Allocator implements IpamMachine {
     const isChanged = key !== this.#storedKey;
     this.#storedKey = key;
     return {
-      head: isChanged ? takeHead(parts) : null,
+      head: isChanged ? snapshotWithoutAllocations(parts) : null,
       holders: this.#holdings.owned.takeChanged(),
       snapshot: () => takeSnapshot(this.#snapshotParts()),
     };
   }
 
-  #snapshotParts(): SnapshotParts {
+  #snapshotParts(): IpamSnapshotInputs {
     return {
       localPeer: this.#options.localPeer,
       uid: this.#uid,
@@ -425,7 +441,7 @@ export class Allocator implements IpamMachine {
     };
   }
 
-  #statusParts(): StatusParts {
+  #statusParts(): IpamStatusInputs {
     return {
       options: this.#options,
       peers: this.#peers,
@@ -453,9 +469,9 @@ export class Allocator implements IpamMachine {
     this.#outbox.complete(id, { status: 'failed', code, text });
   }
 
-  #makeElection(): Election {
+  #makeElection(): InitialSplitElection {
     const { localPeer, init } = this.#options;
-    return new Election(
+    return new InitialSplitElection(
       { localPeer, init },
       {
         targetCount: () => this.#peers.targetCount(),
@@ -473,7 +489,7 @@ export class Allocator implements IpamMachine {
 
   #createRing(peers: readonly PeerName[]): void {
     this.#holdings.ring.divide(peers);
-    this.#holdings.followRing();
+    this.#holdings.syncWithRing();
     this.#ringChanged(this.#nowMs, true);
     this.#outbox.broadcast();
   }
@@ -539,7 +555,7 @@ export class Allocator implements IpamMachine {
     const isOver = this.#arrival.update(
       {
         contacts: this.#peers.known.size - 1,
-        isAgreed: this.#handshakes.partners.isRingAgreed(nowMs),
+        isAgreed: this.#handshakes.claims.isRingAgreed(nowMs),
         isConfirmed: this.#handshakes.awaited.size === 0,
         undecided: undecided.length,
       },
@@ -548,12 +564,12 @@ export class Allocator implements IpamMachine {
     if (!isOver) return;
     // Without a ring, no address has another owner. The peer that creates the ring learns which
     // addresses are in use.
-    this.#outbox.arrived(ring.isEmpty ? [] : strandedOf(this.#holdings));
+    this.#outbox.arrived(ring.isEmpty ? [] : listStrandedAddresses(this.#holdings));
   }
 
   /** Logs an address conflict once when it starts and once when it ends. */
   #reportConflict(): void {
-    const conflict = conflictOf(this.#statusParts());
+    const conflict = describeAddressConflict(this.#statusParts());
     if ((conflict === null) === (this.#conflict === null)) return;
     this.#conflict = conflict;
     if (conflict === null) this.#outbox.log('info', 'address conflict resolved');
@@ -566,7 +582,7 @@ export class Allocator implements IpamMachine {
    */
   #transferUsedAddresses(): void {
     const given = [...this.#handshakes.shared.strays()].flatMap(({ peer, ranges }) =>
-      this.#holdings.giveUsed(peer, ranges) ? [peer] : [],
+      this.#holdings.transferUsed(peer, ranges) ? [peer] : [],
     );
     if (given.length === 0) return;
     this.#outbox.save();
@@ -575,9 +591,9 @@ export class Allocator implements IpamMachine {
     for (const peer of given) this.#ringGossip.sendRing(peer, this.#nowMs);
   }
 
-  #makeHandshakes({ random, mesh }: IpamModules): RangeHandshakes {
+  #makeHandshakes({ random, mesh }: IpamDeps): RangeHandshakes {
     const { ring, owned, space, conflicts } = this.#holdings;
-    return new RangeHandshakes(this.#options.localPeer, this.#tuning.shakesHands, {
+    return new RangeHandshakes(this.#options.localPeer, this.#tuning.handshakeEnabled, {
       random,
       uidOf: (peer) => mesh.uidOf(peer),
       owners: () => ring.owners(),
@@ -588,17 +604,19 @@ export class Allocator implements IpamMachine {
         universe: ring.range,
         // Don't claim ranges that a legacy peer disputes. They are not allocated from.
         owns:
-          conflicts.size > 0 ? subtract(ring.localRanges(), conflicts.ranges) : ring.localRanges(),
+          conflicts.size > 0
+            ? subtractRanges(ring.localRanges(), conflicts.ranges)
+            : ring.localRanges(),
         strays: owned.strays(),
         readiness: this.#readiness(),
       }),
       used: () => [...space.usedRanges(), ...owned.strays()],
       ownerOf: (address) => ring.ownerOf(address),
-      isOwner: (peer, ranges) => subtract(ranges, ring.rangesOf(peer)).length === 0,
+      isOwner: (peer, ranges) => subtractRanges(ranges, ring.rangesOf(peer)).length === 0,
       holderOf: (address) => (owned.isAnycast(address) ? undefined : owned.holderOf(address)),
-      isHealer: (peer) => this.#peers.isHealer(peer),
+      isV3Peer: (peer) => this.#peers.isV3Peer(peer),
       isMember: (peer) => this.#signatures.hasKey(peer),
-      admitsOriginals: () => mesh.admitsOriginals(),
+      admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
       mayConfirm: (peer) => this.#departures.mayConfirm(peer),
       send: (to, handshake) => {
         const payload = encodeUnicast({ type: 'handshake', handshake });
@@ -622,7 +640,7 @@ export class Allocator implements IpamMachine {
     const owners = ring.owners();
     if (owners.size !== 1 || !owners.has(this.#options.localPeer)) return 0;
     const hasWorkloads = [...owned.idents()].some((ident) => ident !== EXPOSE_IDENT);
-    const { wasToldToConnect, hasNoWorkloads } = READINESS;
+    const { wasToldToConnect, hasNoWorkloads } = RING_YIELD_WEIGHTS;
     return (
       (this.#peers.targetCount() > 0 ? wasToldToConnect : 0) + (hasWorkloads ? 0 : hasNoWorkloads)
     );
@@ -640,7 +658,7 @@ export class Allocator implements IpamMachine {
     // If a peer uses one of the released addresses, it can now be transferred to that peer.
     this.#hasUpdates = true;
     this.#outbox.save();
-    this.#handshakes.tellSharers(nowMs);
+    this.#handshakes.notifyDuplicateOwners(nowMs);
     this.#requests.retry(nowMs);
     this.#finish(nowMs);
   }

@@ -27,7 +27,7 @@ const TRANSFER_TIMEOUT_MS = 5_000;
  */
 const AGREE_TIMEOUT_MS = 60_000;
 
-export interface ArrivalView {
+export interface ArrivalGateInputs {
   /** Number of other peers in the topology. */
   readonly contacts: number;
   /** Whether all connected peers share one ring, or the local ring is certain to be kept. */
@@ -37,7 +37,7 @@ export interface ArrivalView {
   readonly undecided: number;
 }
 
-export class Arrival {
+export class ArrivalGate {
   #phase: 'alone' | 'meeting' | 'joined' = 'alone';
   #sinceMs = 0;
   /** Time at which only the undecided addresses were left to wait for. */
@@ -50,7 +50,10 @@ export class Arrival {
   }
 
   /** Advances the state machine. Returns true only on the transition to `joined`. */
-  update({ contacts, isAgreed, isConfirmed, undecided }: ArrivalView, nowMs: number): boolean {
+  update(
+    { contacts, isAgreed, isConfirmed, undecided }: ArrivalGateInputs,
+    nowMs: number,
+  ): boolean {
     this.#nextMs = null;
     if (contacts === 0) {
       this.#phase = 'alone';

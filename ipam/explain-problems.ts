@@ -6,11 +6,11 @@ import { formatDuration } from '../core/duration.js';
 import { type Cidr, formatCidr, formatIpv4 } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { formatPeerName } from '../core/peer-name.js';
-import { printable } from '../core/text.js';
-import type { IpamFaultCode, IpamFinding, IpamStatus } from './interfaces.js';
-import { doubtAboutAdvice } from './peers/rmpeer-check.js';
-import { hostRangeOf, overlaps, rangeOf, sizeOf } from './space/range.js';
-import { formatOtherUser, type StatusParts } from './status.js';
+import { escapeUnprintable } from '../core/text.js';
+import type { IpamFinding, IpamProblemCode, IpamStatus } from './interfaces.js';
+import { checkPeerRemovalAdvice } from './peers/rmpeer-check.js';
+import { cidrToHostRange, cidrToRange, rangeSize, rangesOverlap } from './space/range.js';
+import { formatDuplicateOwner, type IpamStatusInputs } from './status.js';
 
 /** Maximum number of findings listed per category. */
 const MAX_PER_CATEGORY = 20;
@@ -19,13 +19,17 @@ const MAX_PER_CATEGORY = 20;
  * Creates a finding. `code` is null if the problem resolves automatically. `subject` is the host or
  * address that the suggested fix refers to.
  */
-const finding = (text: string, code: IpamFaultCode | null = null, subject = ''): IpamFinding => ({
+const finding = (text: string, code: IpamProblemCode | null = null, subject = ''): IpamFinding => ({
   code,
   text,
   subject,
 });
 
-export function explain(parts: StatusParts, status: IpamStatus, nowMs: number): IpamFinding[] {
+export function explainIpamProblems(
+  parts: IpamStatusInputs,
+  status: IpamStatus,
+  nowMs: number,
+): IpamFinding[] {
   return [
     ...explainVote(parts, status),
     ...explainPause(parts, status),
@@ -40,7 +44,7 @@ export function explain(parts: StatusParts, status: IpamStatus, nowMs: number): 
   ];
 }
 
-function explainVote(_parts: StatusParts, { vote }: IpamStatus): IpamFinding[] {
+function explainVote(_parts: IpamStatusInputs, { vote }: IpamStatus): IpamFinding[] {
   if (vote === null) return [];
   if (!vote.elector) {
     return [
@@ -60,7 +64,7 @@ function explainVote(_parts: StatusParts, { vote }: IpamStatus): IpamFinding[] {
   ];
 }
 
-function explainPause(parts: StatusParts, { held }: IpamStatus): IpamFinding[] {
+function explainPause(parts: IpamStatusInputs, { pauseReason: held }: IpamStatus): IpamFinding[] {
   switch (held) {
     case null:
       return [];
@@ -103,20 +107,22 @@ function explainPause(parts: StatusParts, { held }: IpamStatus): IpamFinding[] {
  * Reports unreachable range owners. A brief absence is not reported, because the owner keeps its
  * addresses.
  */
-function explainOwners(parts: StatusParts, status: IpamStatus, nowMs: number): IpamFinding[] {
+function explainOwners(parts: IpamStatusInputs, status: IpamStatus, nowMs: number): IpamFinding[] {
   const { peers, holdings } = parts;
   const view = { peers, owners: holdings.ring.owners() };
-  const absent = status.owners.filter(({ reachable, isExcused }) => !reachable && !isExcused);
+  const absent = status.owners.filter(
+    ({ reachable, isAbsenceExpected }) => !reachable && !isAbsenceExpected,
+  );
   if (absent.length > 0 && peers.known.size <= 1) {
     // `explainPause` already reports this case.
-    return status.held === 'isolated' ? [] : [explainIsolation(parts, absent)];
+    return status.pauseReason === 'isolated' ? [] : [explainIsolation(parts, absent)];
   }
   return absent.flatMap(({ peer, nickname, addresses, free, unreachableMs }) => {
-    const doubt = doubtAboutAdvice(peer, view, nowMs);
+    const doubt = checkPeerRemovalAdvice(peer, view, nowMs);
     if (doubt?.kind === 'recent') return [];
     const share = ((100 * addresses) / status.universeAddresses).toFixed(1);
     const name = formatPeerName(peer);
-    const text = `${name}(${printable(nickname)}) owns ${addresses} addresses (${share} % of the range, ${free} free when last seen) and has been unreachable for ${formatDuration(unreachableMs)}`;
+    const text = `${name}(${escapeUnprintable(nickname)}) owns ${addresses} addresses (${share} % of the range, ${free} free when last seen) and has been unreachable for ${formatDuration(unreachableMs)}`;
     if (doubt?.kind !== 'minority') return finding(text, 'owner-gone', name);
     const here = `this host can reach only ${doubt.reached} of ${doubt.owners} range owners`;
     return finding(`${text}; ${here}`, 'cut-off');
@@ -127,20 +133,20 @@ function explainOwners(parts: StatusParts, status: IpamStatus, nowMs: number): I
  * Reports that this host is isolated. It does not advise removing peers, because an isolated host
  * cannot tell which peers are dead.
  */
-function explainIsolation({ peers }: StatusParts, absent: IpamStatus['owners']): IpamFinding {
-  const names = absent.slice(0, 8).map(({ peer }) => printable(peers.describe(peer)));
+function explainIsolation({ peers }: IpamStatusInputs, absent: IpamStatus['owners']): IpamFinding {
+  const names = absent.slice(0, 8).map(({ peer }) => escapeUnprintable(peers.describe(peer)));
   const all = absent.length > names.length ? `${names.join(', ')}, …` : names.join(', ');
   const text = `this host cannot reach any other range owner (${all})`;
   return finding(`${text}. Addresses already in use are not affected`, 'cut-off');
 }
 
-function explainAllocates(parts: StatusParts, status: IpamStatus): IpamFinding[] {
-  if (status.entries.length === 0 || status.held !== null) return [];
+function explainAllocates(parts: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
+  if (status.entries.length === 0 || status.pauseReason !== null) return [];
   const waiting = new Map<string, { subnet: Cidr; idents: string[] }>();
   for (const { ident, subnet } of status.pendingAllocates) {
     const key = formatCidr(subnet);
     const entry = waiting.get(key) ?? { subnet, idents: [] };
-    entry.idents.push(printable(ident));
+    entry.idents.push(escapeUnprintable(ident));
     waiting.set(key, entry);
   }
   return [...waiting].slice(0, MAX_PER_CATEGORY).map(([key, { subnet, idents }]) => {
@@ -151,91 +157,96 @@ function explainAllocates(parts: StatusParts, status: IpamStatus): IpamFinding[]
 }
 
 /** Describes how the addresses of an exhausted subnet are distributed among peers. */
-function describeDistribution({ holdings, peers, options }: StatusParts, subnet: Cidr): string {
+function describeDistribution(
+  { holdings, peers, options }: IpamStatusInputs,
+  subnet: Cidr,
+): string {
   const { ring, space } = holdings;
-  const range = hostRangeOf(subnet);
+  const range = cidrToHostRange(subnet);
   const used = space.countOwned(range) - space.countFree(range);
   const places = [`${used} in use here, ${space.countFree(range)} free here`];
   const sizes = new Map<string, number>();
-  const free = ring.freeByPeer(rangeOf(subnet));
+  const free = ring.freeByPeer(cidrToRange(subnet));
   for (const part of ring.ranges()) {
-    if (part.peer === options.localPeer || !overlaps(part, range)) continue;
-    const size = sizeOf({
+    if (part.peer === options.localPeer || !rangesOverlap(part, range)) continue;
+    const size = rangeSize({
       start: Math.max(part.start, range.start),
       end: Math.min(part.end, range.end),
     });
     const left = free.get(part.peer) ?? 0;
     const known = peers.known.has(part.peer) ? `about ${left} free` : 'unreachable';
-    const who = `at ${printable(peers.describe(part.peer))} (${known})`;
+    const who = `at ${escapeUnprintable(peers.describe(part.peer))} (${known})`;
     sizes.set(who, (sizes.get(who) ?? 0) + size);
   }
   for (const [who, size] of sizes) places.push(`${size} ${who}`);
   return places.slice(0, MAX_PER_CATEGORY).join('; ');
 }
 
-function explainClaims({ holdings, peers }: StatusParts, status: IpamStatus): IpamFinding[] {
+function explainClaims({ holdings, peers }: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
   return status.pendingClaims.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr }) => {
     const owner = holdings.ring.ownerOf(cidr.address);
     const cause = holdings.ring.isEmpty
       ? 'the allocation range has not been divided among peers yet'
       : peers.isReachable(owner)
-        ? `its owner ${printable(peers.describe(owner))} has not replied yet`
-        : `its owner ${printable(peers.describe(owner))} is unreachable`;
-    return finding(`the claim of ${formatCidr(cidr)} for ${printable(ident)} is pending: ${cause}`);
+        ? `its owner ${escapeUnprintable(peers.describe(owner))} has not replied yet`
+        : `its owner ${escapeUnprintable(peers.describe(owner))} is unreachable`;
+    return finding(
+      `the claim of ${formatCidr(cidr)} for ${escapeUnprintable(ident)} is pending: ${cause}`,
+    );
   });
 }
 
-function explainConflicts({ peers }: StatusParts, status: IpamStatus): IpamFinding[] {
+function explainConflicts({ peers }: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
   return status.conflicts.slice(0, MAX_PER_CATEGORY).map(({ reason, theirs, sinceMs }) => {
-    const who = printable(peers.describe(theirs));
+    const who = escapeUnprintable(peers.describe(theirs));
     const text = `an IP range has been disputed for ${formatDuration(sinceMs)} and is excluded from allocation: ${reason}`;
     return finding(text, 'range-disputed', who);
   });
 }
 
-function explainRefusals({ holdings, peers }: StatusParts, nowMs: number): IpamFinding[] {
+function explainRefusals({ holdings, peers }: IpamStatusInputs, nowMs: number): IpamFinding[] {
   return holdings.conflicts.refusals.map(({ peer, text, sinceMs }) => {
-    const who = printable(peers.describe(peer));
+    const who = escapeUnprintable(peers.describe(peer));
     const since = formatDuration(nowMs - sinceMs);
     return finding(
-      `unable to share the allocation range with ${who} for ${since}: ${printable(text)}`,
+      `unable to share the allocation range with ${who} for ${since}: ${escapeUnprintable(text)}`,
       'ranges-differ',
       who,
     );
   });
 }
 
-function explainStranded({ peers }: StatusParts, status: IpamStatus): IpamFinding[] {
+function explainStranded({ peers }: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
   const duplicates = new Set(status.duplicates.map(({ cidr }) => cidr.address));
   const waiting = status.stranded.filter(({ cidr }) => !duplicates.has(cidr.address));
   return waiting.slice(0, MAX_PER_CATEGORY).map(({ ident, cidr, owner }) => {
     const address = formatIpv4(cidr.address);
-    const who = printable(peers.describe(owner));
+    const who = escapeUnprintable(peers.describe(owner));
     if (owner === 0) {
       return finding(
-        `address ${address} of ${printable(ident)} is unconfirmed until the allocation range is divided among peers`,
+        `address ${address} of ${escapeUnprintable(ident)} is unconfirmed until the allocation range is divided among peers`,
       );
     }
     const state = peers.isReachable(owner)
       ? 'a transfer has been requested'
       : 'that peer is unreachable';
     return finding(
-      `address ${address} of ${printable(ident)} is in a range owned by ${who}; ${state}`,
+      `address ${address} of ${escapeUnprintable(ident)} is in a range owned by ${who}; ${state}`,
     );
   });
 }
 
-function explainDuplicates({ peers }: StatusParts, { duplicates }: IpamStatus): IpamFinding[] {
+function explainDuplicates({ peers }: IpamStatusInputs, { duplicates }: IpamStatus): IpamFinding[] {
   const findings = duplicates.slice(0, MAX_PER_CATEGORY).map((one) => {
     const [address, who] = [formatIpv4(one.cidr.address), peers.describe(one.peer)];
-    const users = `here by ${printable(one.ident)}, and ${formatOtherUser(one, who)}`;
+    const users = `here by ${escapeUnprintable(one.ident)}, and ${formatDuplicateOwner(one, who)}`;
     return finding(`${address} is in use twice: ${users}`, 'used-twice');
   });
   const more = duplicates.length - findings.length;
   return more > 0 ? [...findings, finding(`${more} more addresses are in use twice`)] : findings;
 }
 
-function explainUnmanaged({ strangers }: IpamStatus): IpamFinding[] {
+function explainUnmanaged({ unmanaged: strangers }: IpamStatus): IpamFinding[] {
   const findings = strangers.slice(0, MAX_PER_CATEGORY).map(({ address, mac }) => {
     const text = formatIpv4(address);
     const why = `the device with MAC ${formatMac(mac)} is using it, although Weave Net did not assign it`;

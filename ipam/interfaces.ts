@@ -1,6 +1,6 @@
 /**
  * Defines the allocator's inputs and outputs. Persistence, the API, workloads and the mesh depend
- * only on these types. `Allocator` in allocator.ts implements `IpamMachine`.
+ * only on these types. `Allocator` in allocator.ts implements `IpamStateMachine`.
  *
  * The caller provides the clock, storage and sockets. After every input, including gossip, it must
  * call `pollAction` until that returns null, and finish each action before polling the next. A
@@ -31,7 +31,7 @@ export const EXPOSE_IDENT = 'weave:expose';
  * Prefix of virtual machine identifiers, followed by the MAC address. VMs can migrate between
  * hosts.
  */
-export const MACHINE_PREFIX = 'mac:';
+export const VM_IDENT_PREFIX = 'mac:';
 
 /** How the allocation range is initially divided among peers. */
 export type IpamInit =
@@ -93,12 +93,12 @@ export interface IpamMeshView {
    * Returns whether a peer's absence is expected, because it recently shut down cleanly or has left
    * the network.
    */
-  isExcused(peer: PeerName): boolean;
+  isAbsenceExpected(peer: PeerName): boolean;
   /** Returns whether the mesh accepts Weave Net 2 peers, which have no host key. */
-  admitsOriginals(): boolean;
+  admitsLegacyPeers(): boolean;
 }
 
-export interface IpamModules {
+export interface IpamDeps {
   readonly random: Random;
   readonly mesh: IpamMeshView;
   /**
@@ -116,7 +116,7 @@ export interface IpamModules {
 }
 
 /** Options that relax the safety checks for removing a dead peer. See peers/rmpeer-check.ts. */
-export interface RemovalOptions {
+export interface PeerRemovalOptions {
   /** Whether to proceed without agreement from a majority of range owners. */
   readonly force: boolean;
   /**
@@ -203,7 +203,7 @@ export type IpamAction =
    * arrival-gate.ts). `strays` are addresses in use here that other peers own. They must be
    * replaced before traffic flows.
    */
-  | { readonly type: 'arrived'; readonly strays: readonly StrandedStatus[] }
+  | { readonly type: 'arrived'; readonly strays: readonly StrandedAddressStatus[] }
   | {
       readonly type: 'log';
       readonly level: 'warn' | 'info' | 'debug';
@@ -272,7 +272,7 @@ export interface IpamSnapshot {
   readonly reclaimAfterMs: number | null;
 }
 
-export type StoredHolder = IpamSnapshot['owned'][number];
+export type StoredAllocation = IpamSnapshot['owned'][number];
 
 /**
  * A delta against the previously stored state. Storing deltas keeps the cost of a write independent
@@ -285,7 +285,7 @@ export interface IpamChange {
    * Changed allocations, by identifier. A null value means that the identifier has no addresses
    * left.
    */
-  readonly holders: ReadonlyMap<string, StoredHolder | null>;
+  readonly holders: ReadonlyMap<string, StoredAllocation | null>;
   /** Returns the complete current state, which may include later changes. */
   snapshot(): IpamSnapshot;
 }
@@ -294,7 +294,7 @@ export interface IpamChange {
  * A workload or host address that was already in use before the allocator saw it. `ident` is null
  * if the owner is unknown.
  */
-export interface PreClaim {
+export interface ExistingAllocation {
   readonly ident: string | null;
   readonly cidr: Cidr;
   readonly watched: boolean;
@@ -307,7 +307,7 @@ export interface PreClaim {
 export type RestoreOutcome = 'restored' | 'empty' | 'other-peer' | 'other-range' | 'damaged';
 
 /** Summary of the ranges that one peer owns. */
-export interface OwnerStatus {
+export interface RangeOwnerStatus {
   readonly peer: PeerName;
   readonly nickname: string;
   readonly addresses: number;
@@ -319,11 +319,11 @@ export interface OwnerStatus {
    */
   readonly unreachableMs: number;
   /** Whether the peer's absence is expected, for example after a clean shutdown. */
-  readonly isExcused: boolean;
+  readonly isAbsenceExpected: boolean;
 }
 
 /** A range that two peers both claim to own. No addresses are allocated from it. */
-export interface ConflictStatus {
+export interface RangeConflictStatus {
   readonly start: Ipv4;
   readonly end: number;
   readonly ours: PeerName;
@@ -334,14 +334,14 @@ export interface ConflictStatus {
 }
 
 /** An address in use here whose range belongs to another peer. */
-export interface StrandedStatus {
+export interface StrandedAddressStatus {
   readonly ident: string;
   readonly cidr: Cidr;
   readonly owner: PeerName;
 }
 
 /** An address that is in use both on this host and on another peer. */
-export interface DuplicateStatus {
+export interface DuplicateAddressStatus {
   readonly cidr: Cidr;
   /** Identifier of the local workload that uses the address. */
   readonly ident: string;
@@ -354,13 +354,13 @@ export interface DuplicateStatus {
 }
 
 /** An address that a device is using although no allocator assigned it. */
-export interface StrangerStatus {
+export interface UnmanagedAddressStatus {
   readonly address: Ipv4;
   readonly mac: Mac;
 }
 
 /** The reason why allocation is paused. See may-allocate.ts. */
-export type Held = 'starting' | 'checking' | 'isolated' | 'cloned';
+export type AllocationPauseReason = 'starting' | 'checking' | 'isolated' | 'cloned';
 
 export interface IpamStatus {
   /** The text shown after `Status: ` in `weave status`. */
@@ -389,24 +389,24 @@ export interface IpamStatus {
     readonly version: number;
   }[];
   /** Range owners, with the local peer first and the rest sorted by peer name. */
-  readonly owners: readonly OwnerStatus[];
+  readonly owners: readonly RangeOwnerStatus[];
   readonly pendingClaims: readonly { readonly ident: string; readonly cidr: Cidr }[];
   readonly pendingAllocates: readonly { readonly ident: string; readonly subnet: Cidr }[];
-  readonly conflicts: readonly ConflictStatus[];
-  readonly stranded: readonly StrandedStatus[];
-  readonly duplicates: readonly DuplicateStatus[];
+  readonly conflicts: readonly RangeConflictStatus[];
+  readonly stranded: readonly StrandedAddressStatus[];
+  readonly duplicates: readonly DuplicateAddressStatus[];
   /**
    * Addresses that appear on two hosts only because a virtual machine has just migrated between
    * them.
    */
-  readonly moved: readonly DuplicateStatus[];
-  readonly strangers: readonly StrangerStatus[];
+  readonly moved: readonly DuplicateAddressStatus[];
+  readonly unmanaged: readonly UnmanagedAddressStatus[];
   /**
    * Summary of current conflicts (`addresses conflict with HOST: …`), or null if there are none.
    */
   readonly conflict: string | null;
   /** The reason why allocation is paused, or null if it is not. See may-allocate.ts. */
-  readonly held: Held | null;
+  readonly pauseReason: AllocationPauseReason | null;
 }
 
 /** Values of the IPAM gauge metrics. The first six also exist in Weave Net 2. */
@@ -428,7 +428,7 @@ export interface IpamGauges {
 /**
  * The allocator's state machine. It is an interface so that the API can be tested without a ring.
  */
-export interface IpamMachine extends GossipChannel {
+export interface IpamStateMachine extends GossipChannel {
   /**
    * Starts the allocator. Call this once, before any other input and before registering the
    * channel.
@@ -438,7 +438,7 @@ export interface IpamMachine extends GossipChannel {
    */
   start(
     snapshot: IpamSnapshot | null,
-    preClaims: readonly PreClaim[],
+    preClaims: readonly ExistingAllocation[],
     nowMs: number,
   ): RestoreOutcome;
 
@@ -455,14 +455,14 @@ export interface IpamMachine extends GossipChannel {
    * dead. Always fails while the peer is in the topology.
    * @param peer The peer's nickname or formatted peer name.
    */
-  takeOver(peer: string, options: RemovalOptions, nowMs: number): RequestId;
+  takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): RequestId;
   /** Cancels a request. Does nothing if the request has already completed. */
   cancel(id: RequestId, nowMs: number): void;
 
   /**
    * Records an address that was found in use on this host, regardless of which peer owns its range.
    */
-  adopt(found: PreClaim, nowMs: number): void;
+  adopt(found: ExistingAllocation, nowMs: number): void;
   /**
    * Releases one address immediately.
    * @throws {RequestError} `ipam-not-found` if the identifier does not have the address.
@@ -494,17 +494,17 @@ export interface IpamMachine extends GossipChannel {
    * Records that a device answers ARP requests for an address that no allocator assigned to it.
    * Returns false if the report is ignored because too many such addresses are already recorded.
    */
-  noteStranger(stranger: StrangerStatus, nowMs: number): boolean;
+  recordUnmanaged(stranger: UnmanagedAddressStatus, nowMs: number): boolean;
   /** Returns all recorded unmanaged addresses. The caller should probe them again periodically. */
-  strangers(): readonly StrangerStatus[];
+  unmanagedAddresses(): readonly UnmanagedAddressStatus[];
   /** Forgets an unmanaged address that no longer answers ARP requests. */
-  forgetStranger(address: Ipv4, nowMs: number): void;
+  forgetUnmanaged(address: Ipv4, nowMs: number): void;
 
   /**
    * Cancels the pending requests of a workload that has exited. Its addresses stay allocated for
    * now.
    */
-  cancelOf(ident: string, nowMs: number): void;
+  cancelRequestsFor(ident: string, nowMs: number): void;
   /** Handles the permanent removal of a workload. Releases its addresses if it was `watched`. */
   workloadGone(ident: string, nowMs: number): void;
 
@@ -522,7 +522,7 @@ export interface IpamMachine extends GossipChannel {
    * @param isCertain False if the only evidence is a wall-clock step. The pause then has a short
    *   timeout.
    */
-  handleStandstill(nowMs: number, isCertain: boolean): void;
+  handleStall(nowMs: number, isCertain: boolean): void;
 
   handleTimeout(nowMs: number): void;
   nextTimeout(): Timeout | null;
@@ -548,7 +548,7 @@ export interface IpamMachine extends GossipChannel {
 }
 
 /** IPAM problems for which api/faults.ts suggests a fix. */
-export type IpamFaultCode =
+export type IpamProblemCode =
   | 'no-owners'
   | 'not-told'
   | 'cut-off'
@@ -561,7 +561,7 @@ export type IpamFaultCode =
 
 export interface IpamFinding {
   /** The problem code, or null if the problem resolves automatically. */
-  readonly code: IpamFaultCode | null;
+  readonly code: IpamProblemCode | null;
   /** One-sentence description, without a trailing full stop. */
   readonly text: string;
   /**

@@ -11,9 +11,9 @@
  *    cloned     Another live host may have the same peer name, and therefore the same ranges.
  */
 import type { PeerName } from '../core/peer-name.js';
-import type { Held } from './interfaces.js';
+import type { AllocationPauseReason } from './interfaces.js';
 
-export interface HoldView {
+export interface AllocationGateInputs {
   /** Whether another host may have the same peer name. */
   readonly isCloned: boolean;
   /** Peers that own ranges in the ring. */
@@ -31,9 +31,9 @@ export interface HoldView {
   electorate(lostAtMs: number): readonly PeerName[];
 }
 
-export class Hold {
+export class AllocationGate {
   readonly #localPeer: PeerName;
-  #reason: Held | null = null;
+  #reason: AllocationPauseReason | null = null;
   /**
    * Deadline for another owner to confirm the local ranges, or null if no confirmation is needed.
    */
@@ -46,7 +46,7 @@ export class Hold {
   }
 
   /** The reason why allocation is paused, or null if it is not. */
-  get reason(): Held | null {
+  get reason(): AllocationPauseReason | null {
     return this.#reason;
   }
 
@@ -58,18 +58,18 @@ export class Hold {
    * Pauses allocation because the local ranges may have been taken over. `forMs` limits the pause
    * if no other owner is reachable.
    */
-  doubt(nowMs: number, forMs: number): void {
+  requireConfirmation(nowMs: number, forMs: number): void {
     this.#confirmDeadlineMs = nowMs + forMs;
   }
 
   /** Re-evaluates the pause. Returns whether `reason` changed. */
-  update(view: HoldView, nowMs: number): boolean {
+  update(view: AllocationGateInputs, nowMs: number): boolean {
     const before = this.#reason;
     this.#reason = this.#next(view, nowMs);
     return this.#reason !== before;
   }
 
-  #next(view: HoldView, nowMs: number): Held | null {
+  #next(view: AllocationGateInputs, nowMs: number): AllocationPauseReason | null {
     const { owners, reclaimAfterMs, awaited } = view;
     const isCutOff = this.#isCutOff(view);
     if (!isCutOff) this.#lastMajorityMs = nowMs;
@@ -79,7 +79,7 @@ export class Hold {
     }
     if (this.#wasCloned) {
       this.#wasCloned = false;
-      this.doubt(nowMs, 0);
+      this.requireConfirmation(nowMs, 0);
     }
     // A peer that owns no ranges cannot allocate anyway, so there is nothing to pause.
     if (!owners.has(this.#localPeer)) return null;
@@ -87,7 +87,7 @@ export class Hold {
     if (reclaimAfterMs !== null && majorityMissingMs >= reclaimAfterMs / 2) {
       // The majority may take over our ranges before we reconnect, so require a confirmation
       // afterwards.
-      this.doubt(nowMs, 0);
+      this.requireConfirmation(nowMs, 0);
       return 'isolated';
     }
     if (awaited.size > 0) return 'checking';
@@ -106,7 +106,7 @@ export class Hold {
    * Returns whether the unreachable peers form a majority of voters, and could therefore take over
    * the local ranges.
    */
-  #isCutOff(view: HoldView): boolean {
+  #isCutOff(view: AllocationGateInputs): boolean {
     if (view.reclaimAfterMs === null) return false;
     const isLost = (peer: PeerName): boolean => peer !== this.#localPeer && !view.isKnown(peer);
     return [...view.owners].filter(isLost).some((peer) => {

@@ -10,10 +10,10 @@ import type {
   IpamChange,
   IpamResult,
   RequestId,
-  StrandedStatus,
+  StrandedAddressStatus,
 } from './interfaces.js';
 
-export class Outbox {
+export class IpamActionQueue {
   /**
    * BOUNDED by the actions that one input produces, because the caller drains the queue after each
    * input.
@@ -25,9 +25,9 @@ export class Outbox {
   readonly #gossipData: GossipData;
   readonly #takeChange: () => IpamChange;
 
-  constructor(modules: { readonly news: GossipData; readonly takeChange: () => IpamChange }) {
-    this.#gossipData = modules.news;
-    this.#takeChange = modules.takeChange;
+  constructor(deps: { readonly news: GossipData; readonly takeChange: () => IpamChange }) {
+    this.#gossipData = deps.news;
+    this.#takeChange = deps.takeChange;
   }
 
   /** Marks the state as changed, so that the next poll returns a `persist` action. */
@@ -50,7 +50,7 @@ export class Outbox {
     this.#actions.push({ type: 'complete', id, result });
   }
 
-  arrived(strays: readonly StrandedStatus[]): void {
+  arrived(strays: readonly StrandedAddressStatus[]): void {
     this.#actions.push({ type: 'arrived', strays });
   }
 

@@ -2,44 +2,44 @@
  * Sends the local IPAM state to peers, and handles the states and space requests that they send.
  * Source: docs/reference/ipam.md 8.
  */
-import { digestOf } from '../core/crypto/digest.js';
+import { digest64 } from '../core/crypto/digest.js';
 import { ProtocolError } from '../core/errors.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
 import type { GossipData } from '../mesh/gossip-channel.js';
-import type { Holdings } from './allocation/holdings.js';
-import type { Requests } from './allocation/requests.js';
-import type { Outbox } from './outbox.js';
+import type { AllocationState } from './allocation/allocation-state.js';
+import type { PendingRequests } from './allocation/requests.js';
+import type { IpamActionQueue } from './outbox.js';
 import {
-  type Ballot,
-  decodeState,
+  decodeIpamState,
   decodeUnicast,
-  encodeState,
+  encodeIpamState,
   encodeUnicast,
-  type GossipState,
+  type IpamGossipState,
+  type TakeoverMessage,
 } from './peers/codec.js';
-import type { Election } from './peers/election.js';
-import type { Peers } from './peers/peers.js';
+import type { InitialSplitElection } from './peers/election.js';
+import type { IpamPeerTable } from './peers/peers.js';
 import type { RangeHandshakes } from './peers/range-handshake.js';
-import type { Signatures } from './peers/signatures.js';
-import type { NodeEntry } from './ring/paxos.js';
-import { checkRing, ownerIn, ringId } from './ring/ring.js';
+import type { IpamSignatures } from './peers/signatures.js';
+import type { PaxosNodeEntry } from './ring/paxos.js';
+import { checkRing, findOwnerInRing, ringId } from './ring/ring.js';
 import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/range.js';
 
-export interface RingGossipModules {
-  readonly peers: Peers;
-  readonly holdings: Holdings;
-  readonly election: Election;
-  readonly requests: Requests;
-  readonly outbox: Outbox;
+export interface RingGossipDeps {
+  readonly peers: IpamPeerTable;
+  readonly holdings: AllocationState;
+  readonly election: InitialSplitElection;
+  readonly requests: PendingRequests;
+  readonly outbox: IpamActionQueue;
   readonly handshakes: RangeHandshakes;
-  readonly signatures: Signatures;
+  readonly signatures: IpamSignatures;
   /**
    * Called when the ring changes. If `isDisputed` is set, peers must confirm the local ranges
    * again.
    */
   readonly onRingChanged: (nowMs: number, isDisputed: boolean) => void;
-  readonly onBallot: (from: PeerName, ballot: Ballot, nowMs: number) => void;
+  readonly onBallot: (from: PeerName, ballot: TakeoverMessage, nowMs: number) => void;
   /** Returns whether allocation is paused, in which case no space may be donated. */
   readonly isHeld: () => boolean;
   readonly count: (event: string) => void;
@@ -49,7 +49,7 @@ export interface RingGossipModules {
  * Gossip data that encodes the current state at send time, so that queued updates collapse into one
  * message.
  */
-export class StateNews implements GossipData {
+export class IpamGossipUpdate implements GossipData {
   readonly #encode: () => Uint8Array;
 
   constructor(encode: () => Uint8Array) {
@@ -65,8 +65,8 @@ export class StateNews implements GossipData {
   }
 }
 
-type ReceivedRing = NonNullable<GossipState['ring']>;
-type StateWithRing = GossipState & { readonly ring: ReceivedRing };
+type ReceivedRing = NonNullable<IpamGossipState['ring']>;
+type StateWithRing = IpamGossipState & { readonly ring: ReceivedRing };
 
 /**
  * How a state was delivered: by a neighbour's gossip, by a possibly relayed broadcast, or by
@@ -76,28 +76,28 @@ type Delivery = 'gossip' | 'broadcast' | 'unicast';
 
 export class RingGossip {
   readonly #localPeer: PeerName;
-  readonly #modules: RingGossipModules;
+  readonly #deps: RingGossipDeps;
   #ringDigest = { revision: -1, digest: 0n };
   /** The most recently encoded ping, reused for all pings sent at the same instant. */
   #ping: { readonly atMs: number; readonly payload: Uint8Array } | null = null;
 
-  constructor(localPeer: PeerName, modules: RingGossipModules) {
+  constructor(localPeer: PeerName, deps: RingGossipDeps) {
     this.#localPeer = localPeer;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   encodeState(nowMs: number): Uint8Array {
-    return encodeState(this.#state(nowMs, null));
+    return encodeIpamState(this.#state(nowMs, null));
   }
 
   /**
    * Returns a digest of the replicated state. Peers that have converged compute the same digest.
    */
   digestState(): bigint {
-    const { peers, holdings, election } = this.#modules;
+    const { peers, holdings, election } = this.#deps;
     const { ring } = holdings;
     const votes = ring.isEmpty ? (election.knowledge ?? []) : [];
-    const order = (a: NodeEntry, b: NodeEntry): number =>
+    const order = (a: PaxosNodeEntry, b: PaxosNodeEntry): number =>
       a.node.name - b.node.name || Number(a.node.uid - b.node.uid);
     // Exclude nicknames. Peers may disagree about them, and connected peers announce their own in
     // the topology.
@@ -105,22 +105,22 @@ export class RingGossip {
     // Cache the ring's digest, because it is requested often and a large ring is slow to encode.
     if (this.#ringDigest.revision !== ring.revision) {
       const all = { ...ring.state, peer: UNKNOWN_PEER };
-      const digest = digestOf(encodeState({ ...nothing, ring: all, healing: null }));
+      const digest = digest64(encodeIpamState({ ...nothing, ring: all, v3: null }));
       this.#ringDigest = { revision: ring.revision, digest };
     }
     const healing = {
-      healers: new Set([...peers.healers].sort((a, b) => a - b)),
+      v3Peers: new Set([...peers.v3Peers].sort((a, b) => a - b)),
       reclaimAfterMs: peers.reclaimAfterMs,
       ballot: null,
-      word: null,
+      claim: null,
     };
-    const others = encodeState({ ...nothing, paxos: [...votes].sort(order), healing });
-    return this.#ringDigest.digest ^ digestOf(others);
+    const others = encodeIpamState({ ...nothing, paxos: [...votes].sort(order), v3: healing });
+    return this.#ringDigest.digest ^ digest64(others);
   }
 
-  sendRing(to: PeerName, nowMs: number, ballot: Ballot | null = null): void {
+  sendRing(to: PeerName, nowMs: number, ballot: TakeoverMessage | null = null): void {
     const state = this.#state(nowMs, ballot);
-    this.#modules.outbox.unicast(to, encodeUnicast({ type: 'ring-update', state }));
+    this.#deps.outbox.unicast(to, encodeUnicast({ type: 'ring-update', state }));
   }
 
   /**
@@ -128,7 +128,7 @@ export class RingGossip {
    * @throws {DecodeError} If the payload is malformed. No state is changed in that case.
    */
   handleGossip(payload: Uint8Array, neighbour: PeerName, nowMs: number): void {
-    const state = this.#decode(() => decodeState(payload));
+    const state = this.#decode(() => decodeIpamState(payload));
     this.#handleState(state, neighbour, 'gossip', nowMs);
   }
 
@@ -137,7 +137,7 @@ export class RingGossip {
    * @throws {DecodeError} If the payload is malformed. No state is changed in that case.
    */
   handleBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): void {
-    const state = this.#decode(() => decodeState(payload));
+    const state = this.#decode(() => decodeIpamState(payload));
     this.#handleState(state, source, 'broadcast', nowMs);
   }
 
@@ -147,7 +147,7 @@ export class RingGossip {
    */
   handleUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const message = this.#decode(() => decodeUnicast(payload));
-    const { requests, count, peers, handshakes, signatures } = this.#modules;
+    const { requests, count, peers, handshakes, signatures } = this.#deps;
     switch (message?.type) {
       case undefined:
         count('ipam-unicasts-unknown');
@@ -162,16 +162,16 @@ export class RingGossip {
         return;
       case 'ring-update': {
         this.#handleState(message.state, source, 'unicast', nowMs);
-        const ballot = message.state.healing?.ballot ?? null;
-        if (ballot !== null) this.#modules.onBallot(source, ballot, nowMs);
+        const ballot = message.state.v3?.ballot ?? null;
+        if (ballot !== null) this.#deps.onBallot(source, ballot, nowMs);
         return;
       }
       case 'handshake':
-        if (!signatures.isHandshakeOf(source, payload, nowMs)) {
+        if (!signatures.verifyHandshake(source, payload, nowMs)) {
           count('ipam-messages-forged');
           return;
         }
-        peers.learnHealers(new Set([source]), source);
+        peers.learnV3Peers(new Set([source]), source);
         if (!handshakes.handle(source, message.handshake, nowMs)) count('ipam-handshakes-refused');
     }
   }
@@ -183,80 +183,80 @@ export class RingGossip {
    */
   ping(to: PeerName, nowMs: number): void {
     if (this.#ping?.atMs !== nowMs) {
-      const { peers } = this.#modules;
+      const { peers } = this.#deps;
       const nicknames = new Map([[this.#localPeer, peers.nicknameOf(this.#localPeer)]]);
       const { reclaimAfterMs } = peers;
       const healing = {
-        healers: new Set([this.#localPeer]),
+        v3Peers: new Set([this.#localPeer]),
         reclaimAfterMs,
         ballot: null,
-        word: null,
+        claim: null,
       };
-      const state = { ...this.#state(nowMs, null), nicknames, paxos: [], ring: null, healing };
+      const state = { ...this.#state(nowMs, null), nicknames, paxos: [], ring: null, v3: healing };
       this.#ping = { atMs: nowMs, payload: encodeUnicast({ type: 'ring-update', state }) };
     }
-    this.#modules.outbox.unicast(to, this.#ping.payload);
+    this.#deps.outbox.unicast(to, this.#ping.payload);
   }
 
   #decode<T>(decode: () => T): T {
     try {
       return decode();
     } catch (error) {
-      this.#modules.count('ipam-messages-malformed');
+      this.#deps.count('ipam-messages-malformed');
       throw error;
     }
   }
 
-  #state(nowMs: number, ballot: Ballot | null): GossipState {
-    const { peers, holdings, election, handshakes, signatures } = this.#modules;
+  #state(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
+    const { peers, holdings, election, handshakes, signatures } = this.#deps;
     const { ring } = holdings;
-    const { healers, reclaimAfterMs } = peers;
-    const word = ring.isEmpty ? null : signatures.signWord(handshakes.partners.ownWord);
+    const { v3Peers: healers, reclaimAfterMs } = peers;
+    const word = ring.isEmpty ? null : signatures.signClaim(handshakes.claims.localClaim);
     return {
       nowSeconds: BigInt(Math.floor(nowMs / 1000)),
       nicknames: peers.nicknames,
       paxos: ring.isEmpty ? election.knowledge : null,
       ring: ring.isEmpty ? null : { ...ring.state, peer: this.#localPeer },
-      healing: { healers, reclaimAfterMs, ballot, word },
+      v3: { v3Peers: healers, reclaimAfterMs, ballot, claim: word },
     };
   }
 
-  #handleState(state: GossipState, sender: PeerName, delivery: Delivery, nowMs: number): void {
-    const { peers, holdings, election, handshakes, signatures, count } = this.#modules;
+  #handleState(state: IpamGossipState, sender: PeerName, delivery: Delivery, nowMs: number): void {
+    const { peers, holdings, election, handshakes, signatures, count } = this.#deps;
     // A peer with a host key never sends a legacy state. Broadcasts are exempt, because a legacy
     // relay substitutes its own state under the source's name.
-    if (state.healing === null && delivery !== 'broadcast' && signatures.hasKey(sender)) {
+    if (state.v3 === null && delivery !== 'broadcast' && signatures.hasKey(sender)) {
       count('ipam-messages-forged');
       return;
     }
     peers.learnNicknames(state.nicknames);
-    if (state.healing === null && delivery !== 'broadcast') peers.forgetHealer(sender);
-    if (state.healing !== null) {
+    if (state.v3 === null && delivery !== 'broadcast') peers.markLegacy(sender);
+    if (state.v3 !== null) {
       // A v3 relay also substitutes its own state under the source's name, so a broadcast's author
       // is unknown.
       const speaker = delivery === 'broadcast' ? null : sender;
-      const isNew = peers.learnHealers(state.healing.healers, speaker);
-      peers.learnReclaim(state.healing.reclaimAfterMs);
+      const isNew = peers.learnV3Peers(state.v3.v3Peers, speaker);
+      peers.learnReclaim(state.v3.reclaimAfterMs);
       if (isNew) handshakes.retry(nowMs);
     }
-    const word = state.healing?.word ?? null;
+    const word = state.v3?.claim ?? null;
     const writer = state.ring?.peer ?? UNKNOWN_PEER;
-    if (word !== null && handshakes.isNews(writer, word)) {
-      if (signatures.isWordOf(writer, word, nowMs)) handshakes.hearWord(writer, word, nowMs);
+    if (word !== null && handshakes.isNewClaim(writer, word)) {
+      if (signatures.verifyClaim(writer, word, nowMs)) handshakes.handleClaim(writer, word, nowMs);
       else count('ipam-messages-forged');
     }
     const hasRing = !holdings.ring.isEmpty;
     if (state.ring !== null) this.#handleRing(state as StateWithRing, sender, delivery, nowMs);
     else {
       // Skip broadcasts, because a legacy relay substitutes its own state under the source's name.
-      if (delivery !== 'broadcast') handshakes.hearState(sender, 0n, null, nowMs);
+      if (delivery !== 'broadcast') handshakes.handleState(sender, 0n, null, nowMs);
       if (delivery === 'unicast') handshakes.handlePing(sender, nowMs);
       const isAddressed = delivery !== 'gossip';
       // A ping is not a vote. Observers and peers with a different allocation range also send
       // pings.
       const isPing = delivery === 'unicast' && state.paxos?.length === 0;
       // Only legacy peers need the ring here. A v3 peer requests it during the handshake.
-      if (hasRing && isAddressed && !(handshakes.isOn && state.healing !== null)) {
+      if (hasRing && isAddressed && !(handshakes.isOn && state.v3 !== null)) {
         this.sendRing(sender, nowMs);
       } else if (hasRing || isPing) return;
       else if (state.paxos !== null) election.handleVotes(state.paxos, sender);
@@ -265,17 +265,17 @@ export class RingGossip {
   }
 
   #handleRing(
-    { ring, healing }: StateWithRing,
+    { ring, v3: healing }: StateWithRing,
     sender: PeerName,
     delivery: Delivery,
     nowMs: number,
   ): void {
-    const { holdings, onRingChanged, handshakes, signatures } = this.#modules;
+    const { holdings, onRingChanged, handshakes, signatures } = this.#deps;
     const writer = ring.peer === 0 ? sender : ring.peer;
     const id = ringId(ring);
     const isLegacy = healing === null && !signatures.hasKey(writer);
-    if (isLegacy || writer === sender) handshakes.hearState(writer, id, ring, nowMs);
-    handshakes.noteOwner(writer, (address) => ownerIn(ring, address));
+    if (isLegacy || writer === sender) handshakes.handleState(writer, id, ring, nowMs);
+    handshakes.noteOwner(writer, (address) => findOwnerInRing(ring, address));
     const own = holdings.ring;
     const isOther = !own.isEmpty && id !== own.id && own.seeds.length > 0 && ring.seeds.length > 0;
     if (!isSameRange(ring, own.range) && handshakes.isOn) {
@@ -286,8 +286,8 @@ export class RingGossip {
       this.#mergeRing(ring, sender, nowMs, delivery === 'gossip' && writer === sender);
       return;
     }
-    if (handshakes.partners.preferredRing(nowMs) === id) this.#adoptRing(ring, writer, nowMs);
-    else if (isLegacy && handshakes.partners.hasOriginals(own.id))
+    if (handshakes.claims.preferredRing(nowMs) === id) this.#adoptRing(ring, writer, nowMs);
+    else if (isLegacy && handshakes.claims.hasLegacyPeers(own.id))
       this.#mergeRing(ring, sender, nowMs);
     if (holdings.ring.id === id) onRingChanged(nowMs, true);
   }
@@ -301,7 +301,7 @@ export class RingGossip {
 
   /** Replaces the local ring with an independently created ring that takes precedence. */
   #adoptRing(ring: ReceivedRing, writer: PeerName, nowMs: number): void {
-    const { holdings, outbox, peers, count } = this.#modules;
+    const { holdings, outbox, peers, count } = this.#deps;
     try {
       checkRing(ring);
     } catch (error) {
@@ -325,7 +325,7 @@ export class RingGossip {
    * it.
    */
   #mergeRing(ring: ReceivedRing, sender: PeerName, nowMs: number, isFirstHand = false): void {
-    const { holdings, onRingChanged } = this.#modules;
+    const { holdings, onRingChanged } = this.#deps;
     try {
       const { isChanged, isDisputed } = holdings.merge(ring, nowMs, isFirstHand);
       if (isChanged || isDisputed) onRingChanged(nowMs, isDisputed);
@@ -335,7 +335,7 @@ export class RingGossip {
   }
 
   #refuse(error: unknown, ring: ReceivedRing, sender: PeerName, nowMs: number): void {
-    const { holdings, count, peers, outbox } = this.#modules;
+    const { holdings, count, peers, outbox } = this.#deps;
     if (!(error instanceof ProtocolError)) throw error;
     count('ipam-rings-refused');
     const peer = ring.peer === 0 ? sender : ring.peer;
@@ -349,7 +349,7 @@ export class RingGossip {
   }
 
   #explainRefusal(error: ProtocolError, theirs: ReceivedRing): string {
-    const { peers, holdings } = this.#modules;
+    const { peers, holdings } = this.#deps;
     const { ring } = holdings;
     const names = (list: readonly PeerName[]): string =>
       list.map((peer) => peers.describe(peer)).join(' ');
@@ -371,13 +371,13 @@ export class RingGossip {
 
   /** Serves deferred space requests from peers that are now ready to receive a transfer. */
   answerRequests(nowMs: number): void {
-    for (const { peer, range } of this.#modules.handshakes.takeRequests()) {
+    for (const { peer, range } of this.#deps.handshakes.takeRequests()) {
       this.#handleSpaceRequest(range, peer, nowMs);
     }
   }
 
   #handleSpaceRequest(range: AddressRange, source: PeerName, nowMs: number): void {
-    const { holdings, outbox, count, isHeld, handshakes } = this.#modules;
+    const { holdings, outbox, count, isHeld, handshakes } = this.#deps;
     if (holdings.ring.isEmpty || source === this.#localPeer) return;
     if (isHeld()) {
       handshakes.defer(source, range);
@@ -390,7 +390,7 @@ export class RingGossip {
     } else {
       holdings.ring.grant(given, source);
       handshakes.noteGiven(source, given);
-      holdings.followRing();
+      holdings.syncWithRing();
       count('ipam-ranges-granted');
       outbox.save();
       outbox.log('debug', 'donated IP range to peer', {

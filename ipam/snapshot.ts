@@ -5,24 +5,24 @@
 import { DecodeError, ProtocolError } from '../core/errors.js';
 import type { Ipv4 } from '../core/ipv4.js';
 import { type PeerName, peerNameFromNumber } from '../core/peer-name.js';
-import type { Holdings } from './allocation/holdings.js';
-import type { IpamChange, IpamSnapshot, RestoreOutcome, StoredHolder } from './interfaces.js';
+import type { AllocationState } from './allocation/allocation-state.js';
+import type { IpamChange, IpamSnapshot, RestoreOutcome, StoredAllocation } from './interfaces.js';
 import type { AddressRange } from './space/range.js';
 
-export interface SnapshotParts {
+export interface IpamSnapshotInputs {
   readonly localPeer: PeerName;
   readonly uid: bigint;
-  readonly holdings: Holdings;
+  readonly holdings: AllocationState;
   readonly vote: string | null;
   readonly reclaimAfterMs: number | null;
 }
 
-export function takeSnapshot(parts: SnapshotParts): IpamSnapshot {
-  return { ...takeHead(parts), owned: parts.holdings.owned.snapshot() };
+export function takeSnapshot(parts: IpamSnapshotInputs): IpamSnapshot {
+  return { ...snapshotWithoutAllocations(parts), owned: parts.holdings.owned.snapshot() };
 }
 
 /** Returns a snapshot of everything except the allocations. */
-export function takeHead(parts: SnapshotParts): Omit<IpamSnapshot, 'owned'> {
+export function snapshotWithoutAllocations(parts: IpamSnapshotInputs): Omit<IpamSnapshot, 'owned'> {
   const { ring } = parts.holdings;
   return {
     localPeer: parts.localPeer,
@@ -41,9 +41,9 @@ export function takeHead(parts: SnapshotParts): Omit<IpamSnapshot, 'owned'> {
  * Combines two changes into one. `earlier` is modified in place, to avoid repeated copying during a
  * burst of changes, and must not be used afterwards.
  */
-export function joinChanges(earlier: IpamChange | null, later: IpamChange): IpamChange {
+export function mergeIpamChanges(earlier: IpamChange | null, later: IpamChange): IpamChange {
   if (earlier === null) return later;
-  const holders = earlier.holders as Map<string, StoredHolder | null>;
+  const holders = earlier.holders as Map<string, StoredAllocation | null>;
   for (const [ident, holder] of later.holders) holders.set(ident, holder);
   return { head: later.head ?? earlier.head, holders, snapshot: later.snapshot };
 }
@@ -55,7 +55,7 @@ export function restoreSnapshot(
   snapshot: IpamSnapshot | null,
   localPeer: PeerName,
   universe: AddressRange,
-  holdings: Holdings,
+  holdings: AllocationState,
 ): RestoreOutcome {
   if (snapshot === null) return 'empty';
   if (snapshot.localPeer !== localPeer) return 'other-peer';
@@ -76,6 +76,6 @@ export function restoreSnapshot(
     throw error;
   }
   holdings.owned.restore(snapshot.owned);
-  holdings.settle();
+  holdings.rebuildFreeSpace();
   return 'restored';
 }

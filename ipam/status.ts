@@ -5,38 +5,38 @@
 import { type Cidr, formatIpv4, type Ipv4 } from '../core/ipv4.js';
 import { formatMac } from '../core/mac.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
-import { printable } from '../core/text.js';
-import type { Holdings } from './allocation/holdings.js';
-import type { Requests } from './allocation/requests.js';
+import { escapeUnprintable } from '../core/text.js';
+import type { AllocationState } from './allocation/allocation-state.js';
+import type { PendingRequests } from './allocation/requests.js';
 import {
-  type DuplicateStatus,
+  type DuplicateAddressStatus,
   type IpamGauges,
   type IpamOptions,
   type IpamStatus,
-  MACHINE_PREFIX,
-  type OwnerStatus,
-  type StrandedStatus,
-  type StrangerStatus,
+  type RangeOwnerStatus,
+  type StrandedAddressStatus,
+  type UnmanagedAddressStatus,
+  VM_IDENT_PREFIX,
 } from './interfaces.js';
-import type { Hold } from './may-allocate.js';
-import type { Election } from './peers/election.js';
-import type { Peers } from './peers/peers.js';
+import type { AllocationGate } from './may-allocate.js';
+import type { InitialSplitElection } from './peers/election.js';
+import type { IpamPeerTable } from './peers/peers.js';
 import type { RangeHandshakes } from './peers/range-handshake.js';
-import { cidrSize, sizeOf } from './space/range.js';
-import type { Strangers } from './space/stranger-addresses.js';
+import { cidrSize, rangeSize } from './space/range.js';
+import type { UnmanagedAddresses } from './space/unmanaged-addresses.js';
 
-export interface StatusParts {
+export interface IpamStatusInputs {
   readonly options: IpamOptions;
-  readonly peers: Peers;
-  readonly holdings: Holdings;
-  readonly requests: Requests;
-  readonly election: Election;
-  readonly hold: Hold;
+  readonly peers: IpamPeerTable;
+  readonly holdings: AllocationState;
+  readonly requests: PendingRequests;
+  readonly election: InitialSplitElection;
+  readonly hold: AllocationGate;
   readonly handshakes: RangeHandshakes;
-  readonly strangers: Strangers;
+  readonly strangers: UnmanagedAddresses;
 }
 
-export function buildStatus(parts: StatusParts, nowMs: number): IpamStatus {
+export function buildIpamStatus(parts: IpamStatusInputs, nowMs: number): IpamStatus {
   const { options, peers, holdings, requests, election } = parts;
   const { ring, space, conflicts } = holdings;
   const { awaiting } = election;
@@ -55,7 +55,7 @@ export function buildStatus(parts: StatusParts, nowMs: number): IpamStatus {
       : null,
     entries: ring.ranges().map((range) => ({
       token: range.start as Ipv4,
-      size: sizeOf(range),
+      size: rangeSize(range),
       peer: range.peer,
       nickname: peers.nicknameOf(range.peer),
       known: peers.known.has(range.peer),
@@ -68,16 +68,16 @@ export function buildStatus(parts: StatusParts, nowMs: number): IpamStatus {
       subnet,
     })),
     conflicts: conflicts.status(nowMs),
-    stranded: strandedOf(holdings),
+    stranded: listStrandedAddresses(holdings),
     duplicates: listDuplicates(parts),
     moved: listShared(parts).filter((one) => isMigration(one, parts)),
-    strangers: listUnmanaged(parts),
-    conflict: conflictOf(parts),
-    held: parts.hold.reason,
+    unmanaged: listUnmanaged(parts),
+    conflict: describeAddressConflict(parts),
+    pauseReason: parts.hold.reason,
   };
 }
 
-export function buildGauges(parts: StatusParts): IpamGauges {
+export function buildIpamGauges(parts: IpamStatusInputs): IpamGauges {
   const { options, peers, holdings, requests } = parts;
   const { ring, space, owned, conflicts } = holdings;
   const unreachable = new Set<PeerName>();
@@ -85,7 +85,7 @@ export function buildGauges(parts: StatusParts): IpamGauges {
   for (const range of ring.ranges()) {
     if (peers.known.has(range.peer)) continue;
     unreachable.add(range.peer);
-    lost += sizeOf(range);
+    lost += rangeSize(range);
   }
   const universe = cidrSize(options.universe);
   return {
@@ -102,11 +102,11 @@ export function buildGauges(parts: StatusParts): IpamGauges {
   };
 }
 
-function summarize(parts: StatusParts): string {
+function summarize(parts: IpamStatusInputs): string {
   const { peers, holdings, requests, election, hold } = parts;
   const { ring } = holdings;
   const { reason: held } = hold;
-  const conflict = conflictOf(parts);
+  const conflict = describeAddressConflict(parts);
   if (conflict !== null) return `${conflict} - see 'weave ipam check'`;
   if (!ring.isEmpty) {
     if (![...ring.owners()].some((peer) => peers.known.has(peer))) {
@@ -122,11 +122,14 @@ function summarize(parts: StatusParts): string {
   return `awaiting consensus (quorum: ${election.quorum}, known: ${election.knownNodes})`;
 }
 
-function listOwners({ options, peers, holdings }: StatusParts, nowMs: number): OwnerStatus[] {
+function listOwners(
+  { options, peers, holdings }: IpamStatusInputs,
+  nowMs: number,
+): RangeOwnerStatus[] {
   const { ring, space } = holdings;
   const addresses = new Map<PeerName, number>();
   for (const range of ring.ranges()) {
-    addresses.set(range.peer, (addresses.get(range.peer) ?? 0) + sizeOf(range));
+    addresses.set(range.peer, (addresses.get(range.peer) ?? 0) + rangeSize(range));
   }
   const free = ring.freeByPeer(ring.range);
   const { localPeer } = options;
@@ -140,11 +143,11 @@ function listOwners({ options, peers, holdings }: StatusParts, nowMs: number): O
       free: peer === localPeer ? space.freeCount : (free.get(peer) ?? 0),
       reachable: peers.known.has(peer),
       unreachableMs: peers.goneMs(peer, nowMs),
-      isExcused: peers.isExcused(peer),
+      isAbsenceExpected: peers.isAbsenceExpected(peer),
     }));
 }
 
-export function strandedOf({ owned, ring }: Holdings): StrandedStatus[] {
+export function listStrandedAddresses({ owned, ring }: AllocationState): StrandedAddressStatus[] {
   return [...owned.stranded.keys()].map((address) => ({
     ident: owned.holderOf(address) ?? formatIpv4(address),
     cidr: owned.cidrOf(address) as Cidr,
@@ -156,7 +159,7 @@ export function strandedOf({ owned, ring }: Holdings): StrandedStatus[] {
  * Returns a summary of current conflicts (`addresses conflict with HOST: …`), or null if there are
  * none.
  */
-export function conflictOf(parts: StatusParts): string | null {
+export function describeAddressConflict(parts: IpamStatusInputs): string | null {
   const { peers, holdings } = parts;
   const duplicates = listDuplicates(parts);
   const { conflicts } = holdings;
@@ -169,16 +172,18 @@ export function conflictOf(parts: StatusParts): string | null {
     first !== undefined
       ? `${formatIpv4(first.cidr.address)}${more} in use twice`
       : refusal !== undefined
-        ? printable(refusal.text)
+        ? escapeUnprintable(refusal.text)
         : 'both hosts claim the same IP range';
   const names = others
     .slice(0, 3)
-    .map((peer) => (peer === UNKNOWN_PEER ? 'an unknown host' : printable(peers.describe(peer))));
+    .map((peer) =>
+      peer === UNKNOWN_PEER ? 'an unknown host' : escapeUnprintable(peers.describe(peer)),
+    );
   const rest = others.length > 3 ? ` and ${others.length - 3} more` : '';
   return `addresses conflict with ${names.join(', ')}${rest}: ${reason}`;
 }
 
-const listDuplicates = (parts: StatusParts): DuplicateStatus[] =>
+const listDuplicates = (parts: IpamStatusInputs): DuplicateAddressStatus[] =>
   listShared(parts).filter((one) => !isMigration(one, parts));
 
 /**
@@ -186,17 +191,17 @@ const listDuplicates = (parts: StatusParts): DuplicateStatus[] =>
  * address, and may not have reported the VM's identifier yet.
  */
 const isMigration = (
-  { ident, peer, peerIdent }: DuplicateStatus,
-  { peers }: StatusParts,
+  { ident, peer, peerIdent }: DuplicateAddressStatus,
+  { peers }: IpamStatusInputs,
 ): boolean =>
-  ident.startsWith(MACHINE_PREFIX) &&
-  (peerIdent === ident || (peerIdent === '' && peers.healers.has(peer)));
+  ident.startsWith(VM_IDENT_PREFIX) &&
+  (peerIdent === ident || (peerIdent === '' && peers.v3Peers.has(peer)));
 
 /**
  * Lists the local addresses that are also in use elsewhere. A v3 peer reports which workload uses
  * the address, but a legacy peer only reports that it is taken.
  */
-function listShared(parts: StatusParts): DuplicateStatus[] {
+function listShared(parts: IpamStatusInputs): DuplicateAddressStatus[] {
   const { holdings, handshakes, strangers } = parts;
   const { owned, ring } = holdings;
   const shared = handshakes.shared.list();
@@ -215,7 +220,10 @@ function listShared(parts: StatusParts): DuplicateStatus[] {
   }));
 }
 
-function listUnmanaged({ holdings, strangers }: StatusParts): readonly StrangerStatus[] {
+function listUnmanaged({
+  holdings,
+  strangers,
+}: IpamStatusInputs): readonly UnmanagedAddressStatus[] {
   return strangers.list.filter(({ address }) => holdings.owned.holderOf(address) === undefined);
 }
 
@@ -223,7 +231,10 @@ function listUnmanaged({ holdings, strangers }: StatusParts): readonly StrangerS
  * Describes the other user of a duplicate address. `peerLabel` is the display name of the other
  * peer.
  */
-export function formatOtherUser({ peer, peerIdent }: DuplicateStatus, peerLabel: string): string {
-  if (peer === UNKNOWN_PEER) return `by an unmanaged device with ${printable(peerIdent)}`;
-  return `at ${printable(peerLabel)}${peerIdent === '' ? '' : ` by ${printable(peerIdent)}`}`;
+export function formatDuplicateOwner(
+  { peer, peerIdent }: DuplicateAddressStatus,
+  peerLabel: string,
+): string {
+  if (peer === UNKNOWN_PEER) return `by an unmanaged device with ${escapeUnprintable(peerIdent)}`;
+  return `at ${escapeUnprintable(peerLabel)}${peerIdent === '' ? '' : ` by ${escapeUnprintable(peerIdent)}`}`;
 }

@@ -3,7 +3,11 @@
  * of Weave Net 2, which tests use to replay recorded Weave Net 2 runs.
  */
 import { HAND_OVER_INCREMENT, TAKE_OVER_INCREMENT } from './ring/ring.js';
-import { type Resolution, type RingConflict, resolveAmongHealers } from './ring/ring-merge.js';
+import {
+  type RingConflict,
+  type RingConflictResolution,
+  resolveV3Conflict,
+} from './ring/ring-merge.js';
 
 export interface IpamTuning {
   /**
@@ -22,7 +26,7 @@ export interface IpamTuning {
    * Whether connected peers must confirm the local ranges before allocation. See
    * range-handshake.ts.
    */
-  readonly shakesHands: boolean;
+  readonly handshakeEnabled: boolean;
   /**
    * Number of recently freed addresses that are only reused as a last resort. ARP caches, DNS
    * records and network policies on other hosts may still associate them with their previous owner.
@@ -33,29 +37,29 @@ export interface IpamTuning {
   /** Amount by which a takeover increments the versions of ring entries. */
   readonly takeOverIncrement: number;
   /** Resolves an ownership conflict between two v3 peers. */
-  readonly resolve: (conflict: RingConflict) => Resolution;
+  readonly resolve: (conflict: RingConflict) => RingConflictResolution;
 }
 
 export const DEFAULT_TUNING: IpamTuning = {
   freeReportMs: 30_000,
   startHoldMs: 5_000,
   standstillHoldMs: 10 * 60_000,
-  shakesHands: true,
+  handshakeEnabled: true,
   restingAddresses: 1024,
   claimBlockSize: 16,
   takeOverIncrement: TAKE_OVER_INCREMENT,
-  resolve: resolveAmongHealers,
+  resolve: resolveV3Conflict,
 };
 
-export const ORIGINAL_TUNING: IpamTuning = {
+export const LEGACY_TUNING: IpamTuning = {
   freeReportMs: 0,
   startHoldMs: 0,
   standstillHoldMs: 0,
-  shakesHands: false,
+  handshakeEnabled: false,
   restingAddresses: 0,
   claimBlockSize: 1,
   takeOverIncrement: HAND_OVER_INCREMENT,
-  resolve: resolveAmongHealers,
+  resolve: resolveV3Conflict,
 };
 
 /** Interval of the allocator's periodic tick, which drives retries and repeated proposals. */

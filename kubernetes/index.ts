@@ -5,7 +5,7 @@
 import type { Feature } from '../api/feature.js';
 import type { Env } from '../core/env.js';
 import type { Logger } from '../core/log.js';
-import type { FollowedKind } from './client/follower.js';
+import type { WatchedResource } from './client/resource-watcher.js';
 import type { KubernetesNode, NodeDeps } from './node/kubernetes-node.js';
 import type { NodeConfig } from './node/router-interface.js';
 import type { Environment } from './options.js';
@@ -43,15 +43,15 @@ export interface ClusterWatchDeps {
  * Returns null if there is nothing to watch.
  */
 export async function watchCluster(
-  otherKinds: readonly FollowedKind[],
+  otherKinds: readonly WatchedResource[],
   { env, processEnv, kubernetes }: ClusterWatchDeps,
 ): Promise<ClusterWatch | null> {
   const kinds = [...(kubernetes?.kinds ?? []), ...otherKinds];
   if (kinds.length === 0) return null;
-  const { ApiFollower } = await import('./client/follower.js');
-  const { ApiClient } = await import('./client/client.js');
-  const client = kubernetes?.client ?? new ApiClient(processEnv);
-  const follower = new ApiFollower(client, kinds, env);
+  const { ResourceWatcher } = await import('./client/resource-watcher.js');
+  const { KubernetesClient } = await import('./client/client.js');
+  const client = kubernetes?.client ?? new KubernetesClient(processEnv);
+  const follower = new ResourceWatcher(client, kinds, env);
   follower.start();
   return { server: client.server, isSynced: () => follower.synced, stop: () => follower.stop() };
 }

@@ -7,12 +7,12 @@
 import { ConfigError } from '../core/errors.js';
 import { parseHostCidr } from '../core/host-cidr.js';
 import { type Cidr, formatCidr, networkOf } from '../core/ip.js';
-import { flag, type Setting, type Settings } from '../core/option-spec.js';
+import { flagOption, type Setting, type Settings } from '../core/option-spec.js';
 import { canParse } from '../core/text.js';
 import type { IpamConfig } from '../workloads/addresses/options.js';
 
 export const kubernetesOptions = {
-  kubernetes: flag('run as a Kubernetes node, configured by environment variables'),
+  kubernetes: flagOption('run as a Kubernetes node, configured by environment variables'),
 };
 
 export type Environment = Readonly<Record<string, string | undefined>>;
@@ -36,13 +36,13 @@ export interface KubernetesConfig {
   /**
    * Whether the router connects to the cluster's nodes. If false, its peers come from KUBE_PEERS.
    */
-  readonly followsNodes: boolean;
+  readonly connectsToNodes: boolean;
   /** Whether Weave Net is a second network, which only pods that request it are attached to. */
   readonly isSecond: boolean;
 }
 
 /** Maps each router option to the environment variable that sets it and to its default value. */
-export const VARIABLES = {
+export const MANIFEST_VARIABLES = {
   nickname: ['HOSTNAME', ''],
   'host-root': ['HOST_ROOT', '/host'],
   'db-prefix': ['DB_PREFIX', '/weavedb/weave-net'],
@@ -93,16 +93,18 @@ const words = (text = ''): string[] => text.split(/\s+/).filter((word) => word !
  * it is set but empty, this is the first node of a mesh.
  * @param parseArguments The router's command-line parser, which is applied to EXTRA_ARGS.
  */
-export function withManifest(
+export function withManifestSettings(
   commandLine: Settings,
   env: Environment,
   parseArguments: (argv: readonly string[]) => Settings,
 ): Settings {
   const extra = parseArguments(words(env['EXTRA_ARGS']));
-  const variables = Object.entries(VARIABLES).map(([option, [field, defaultValue]]): Setting => {
-    const fallback = option === 'ipalloc-range' && isSecond(env) ? SECOND_RANGE : defaultValue;
-    return { option, value: env[field] || fallback, field };
-  });
+  const variables = Object.entries(MANIFEST_VARIABLES).map(
+    ([option, [field, defaultValue]]): Setting => {
+      const fallback = option === 'ipalloc-range' && isSecond(env) ? SECOND_RANGE : defaultValue;
+      return { option, value: env[field] || fallback, field };
+    },
+  );
   const root = variables.find(({ option }) => option === 'host-root')?.value;
   const fixed = {
     ...IMPLIED_OPTIONS,
@@ -165,7 +167,7 @@ export function buildKubernetesConfig(
       check('HAIRPIN_MODE', 'true or false', isOptional(/^([01]|true|false)$/i)),
     ),
     passwordSecret: secret === '' ? null : { namespace, name, key },
-    followsNodes: env['KUBE_PEERS'] === undefined,
+    connectsToNodes: env['KUBE_PEERS'] === undefined,
     isSecond: isSecond(env),
   };
 }

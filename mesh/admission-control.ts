@@ -8,12 +8,12 @@
  *                    └────────────────┴───────────────────┴─────────> refused
  */
 import { equalBytes } from '../core/bytes.js';
-import { earliest, type Timeout } from '../core/clock.js';
-import { formatFingerprint, hostIdOf } from '../core/crypto/host-key.js';
+import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { computeHostId, formatFingerprint } from '../core/crypto/host-key.js';
 import { DecodeError } from '../core/errors.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import { excerpt } from '../core/text.js';
-import { TAG } from './control-message.js';
+import { CONTROL_TAG } from './control-message.js';
 import type { Members } from './members/members.js';
 import { MEMBERS_FEATURE, MembersExchange, type Rejection } from './members/members-exchange.js';
 import type { MeshCounters } from './mesh-counters.js';
@@ -22,21 +22,25 @@ import {
   type Admission,
   type AdmissionView,
   decideAdmission,
-  duplicateOf,
-  nameTaken,
+  duplicateConnectionReason,
+  nameCollisionReason,
 } from './peer/admission.js';
-import type { Introduction } from './peer/connection.js';
-import { decodeNameMessage, encodeRefusal, type NameClaims } from './peer/duplicate-peer-name.js';
-import { prepareHandshakes } from './peer/key-exchange-ours.js';
-import { type LeaveReason, leaveForError, leaveLater } from './peer/leave-reasons.js';
-import { isLostByCaller } from './peer/open-connections.js';
+import { type CloseReason, closeReasonFromError, localCloseReason } from './peer/close-reasons.js';
+import type { PeerHandshakeInfo } from './peer/connection.js';
+import {
+  decodeNameMessage,
+  encodeNameRefusal,
+  type NameClaims,
+} from './peer/duplicate-peer-name.js';
+import { prepareHandshakes } from './peer/key-exchange-v3.js';
+import { isLostByInitiator } from './peer/open-connections.js';
 import {
   type AdmittedSession,
   isAdmitted,
   type Session,
   type SessionTable,
 } from './peer/session-table.js';
-import { isInTheClear } from './peer/trusted-subnets.js';
+import { isDataUnencrypted } from './peer/trusted-subnets.js';
 
 /** The mesh state, other than sessions, that admission decisions depend on. */
 export interface SessionsView {
@@ -58,7 +62,7 @@ export interface SessionsView {
   readonly overlays: readonly string[];
 }
 
-const NEW_PASSWORD = leaveLater(
+const NEW_PASSWORD = localCloseReason(
   'missed-password',
   'the network has a new password; set it on this peer, which runs Weave Net 2',
 );
@@ -66,7 +70,7 @@ const NEW_PASSWORD = leaveLater(
 /** Close codes that mean the remote kernel has confirmed that the connection is closed. */
 const CLOSED_BY_PEER: ReadonlySet<string> = new Set(['closed-by-peer', 'socket-econnreset']);
 
-export interface AdmissionControlModules {
+export interface AdmissionControlDeps {
   readonly table: SessionTable;
   readonly view: SessionsView;
   readonly names: NameClaims;
@@ -79,20 +83,20 @@ export interface AdmissionControlModules {
   readonly onNewPassword: (nowMs: number) => void;
   readonly onAdmit: (
     session: Session,
-    introduction: Introduction,
+    introduction: PeerHandshakeInfo,
     admission: Admission,
     nowMs: number,
   ) => void;
-  readonly close: (session: Session, reason: LeaveReason, nowMs: number) => void;
+  readonly close: (session: Session, reason: CloseReason, nowMs: number) => void;
   /** Processes the pending actions of a session's connection. */
   readonly drain: (session: Session, nowMs: number) => void;
   /** Probes an existing session for liveness when its peer opens a second connection. */
-  readonly doubt: (existing: Session | undefined, nowMs: number) => void;
+  readonly probe: (existing: Session | undefined, nowMs: number) => void;
 }
 
 export class AdmissionControl {
   readonly #options: MeshOptions;
-  readonly #modules: AdmissionControlModules;
+  readonly #deps: AdmissionControlDeps;
   /** The membership exchange, or null if the network has no password and any host may join. */
   readonly #exchange: MembersExchange | null;
   /**
@@ -104,9 +108,9 @@ export class AdmissionControl {
   readonly #inExchange = new WeakSet<Session>();
   #passwordId: string;
 
-  constructor(options: MeshOptions, modules: AdmissionControlModules) {
+  constructor(options: MeshOptions, deps: AdmissionControlDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     const { members } = options;
     this.#passwordId = members?.passwordId ?? '';
     this.#exchange = members === null ? null : this.#makeExchange(members);
@@ -117,28 +121,28 @@ export class AdmissionControl {
     const exchange = new MembersExchange({
       members,
       send: (connId, payload) => {
-        const session = this.#modules.table.get(connId);
-        session?.connection.send(TAG.members, payload);
+        const session = this.#deps.table.get(connId);
+        session?.connection.send(CONTROL_TAG.members, payload);
         if (session !== undefined) this.#unflushed.add(session);
       },
       onDecided: (connId, rejection, nowMs) =>
         this.#handleMembershipResult(connId, rejection, nowMs),
       onChanged: (nowMs) => this.#handleMembersChanged(members, nowMs),
-      isReachable: this.#modules.view.isReachable,
+      isReachable: this.#deps.view.isReachable,
     });
     members.onChanged = () => {
       exchange.noteChanged();
-      this.#modules.onPending();
+      this.#deps.onPending();
     };
     return exchange;
   }
 
   /** Sends membership updates to neighbours. Must be called after every input. */
-  settle(nowMs: number): void {
+  flush(nowMs: number): void {
     this.#exchange?.settle(nowMs);
     for (const session of this.#unflushed) {
       this.#unflushed.delete(session);
-      this.#modules.drain(session, nowMs);
+      this.#deps.drain(session, nowMs);
     }
   }
 
@@ -146,7 +150,7 @@ export class AdmissionControl {
    * Starts admission for a session that has completed its handshake. The name check runs first, so
    * that a clone of a running host receives no membership data.
    */
-  meet(session: Session, introduction: Introduction, nowMs: number): void {
+  beginAdmission(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
     if (!this.#waitForNameCheck(introduction, nowMs))
       this.#checkMembership(session, introduction, nowMs);
   }
@@ -155,7 +159,7 @@ export class AdmissionControl {
    * Checks whether the peer is a member. Legacy peers skip this check, because their handshake has
    * already proved that they know the current password.
    */
-  #checkMembership(session: Session, introduction: Introduction, nowMs: number): void {
+  #checkMembership(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
     const { name, hostKey, features } = introduction;
     const isDecided =
       name === this.#options.name ||
@@ -170,17 +174,17 @@ export class AdmissionControl {
     const host = { name, publicKey: hostKey };
     const isKnown = this.#exchange.meet(session.connId, host, digests, nowMs);
     if (isKnown) this.#decide(session, introduction, nowMs);
-    else session.connection.meet();
+    else session.connection.startMembershipCheck();
   }
 
-  handleNews(session: Session, message: Uint8Array, nowMs: number): void {
+  handleMembershipMessage(session: Session, message: Uint8Array, nowMs: number): void {
     try {
       this.#exchange?.handleMessage(session.connId, message, nowMs);
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
-      this.#modules.counters.add('members-failed');
+      this.#deps.counters.add('members-failed');
       // The caller is already polling this session's actions, so it will see the close.
-      session.connection.close(leaveForError(error), nowMs);
+      session.connection.close(closeReasonFromError(error), nowMs);
     }
   }
 
@@ -188,26 +192,26 @@ export class AdmissionControl {
    * Continues admission after the membership check. `rejection` is null if the peer is a member.
    */
   #handleMembershipResult(connId: number, rejection: Rejection | null, nowMs: number): void {
-    const session = this.#modules.table.get(connId);
+    const session = this.#deps.table.get(connId);
     const introduction = session?.connection.introduction ?? null;
     if (session === undefined || introduction === null) return;
-    session.connection.leaveMeeting();
+    session.connection.endMembershipCheck();
     if (rejection === null) this.#decide(session, introduction, nowMs);
     else session.connection.close(nonMemberReason(introduction, rejection), nowMs);
     this.#unflushed.add(session);
   }
 
   #handleMembersChanged(members: Members, nowMs: number): void {
-    this.#modules.onMembersChanged();
-    for (const session of [...this.#modules.table.admitted()])
+    this.#deps.onMembersChanged();
+    for (const session of [...this.#deps.table.admitted()])
       this.#reviewName(session, members, nowMs);
     if (members.passwordId === this.#passwordId) return;
     this.#passwordId = members.passwordId;
-    this.#modules.onNewPassword(nowMs);
+    this.#deps.onNewPassword(nowMs);
     // Close all legacy sessions. They were authenticated only by the old password, which a removed
     // host still knows.
-    for (const session of [...this.#modules.table.all()]) {
-      if (session.connection.isOriginal) this.#modules.close(session, NEW_PASSWORD, nowMs);
+    for (const session of [...this.#deps.table.all()]) {
+      if (session.connection.isLegacy) this.#deps.close(session, NEW_PASSWORD, nowMs);
     }
   }
 
@@ -219,22 +223,22 @@ export class AdmissionControl {
     const { name, hostKey } = introduction;
     const key = members.keyOf(name);
     if (hostKey === null || key === null || equalBytes(key, hostKey)) return;
-    const holder = `the host ${formatFingerprint(hostIdOf(name, key))}`;
-    this.#modules.close(session, nameTaken({ ...introduction, remoteAddr }, holder), nowMs);
+    const holder = `the host ${formatFingerprint(computeHostId(name, key))}`;
+    this.#deps.close(session, nameCollisionReason({ ...introduction, remoteAddr }, holder), nowMs);
   }
 
-  #decide(session: Session, introduction: Introduction, nowMs: number): void {
+  #decide(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
     const { name, connLimit, ciphers } = this.#options;
-    const { names, view } = this.#modules;
+    const { names, view } = this.#deps;
     const { uid } = names.own(nowMs);
     if (this.#isImpostor(introduction)) {
       session.connection.refuse(impostorReason(introduction), nowMs);
       return;
     }
     if (this.#waitForNameCheck(introduction, nowMs)) return;
-    const existing = this.#modules.table.byPeer(introduction.name);
+    const existing = this.#deps.table.byPeer(introduction.name);
     const decision = decideAdmission(
-      { ...introduction, ...session, inTheClear: isInTheClear(session, introduction) },
+      { ...introduction, ...session, inTheClear: isDataUnencrypted(session, introduction) },
       {
         self: { name, nickname: view.nickname(), uid },
         known: view.isKnown(introduction.name),
@@ -243,39 +247,39 @@ export class AdmissionControl {
           existing === undefined
             ? null
             : describeExisting(existing, introduction, session, this.#options.maxVersion >= 3),
-        connectionCount: this.#modules.table.admittedCount,
+        connectionCount: this.#deps.table.admittedCount,
         connLimit,
         // This check needs up-to-date routes, so only run it at the connection limit.
         needsLink:
           connLimit > 0 &&
-          this.#modules.table.admittedCount >= connLimit &&
+          this.#deps.table.admittedCount >= connLimit &&
           view.needsLink(introduction.name, introduction.uid),
         overlays: view.overlays,
         ciphers,
       },
     );
     if (decision.type === 'admit') {
-      this.#modules.onAdmit(session, introduction, decision, nowMs);
+      this.#deps.onAdmit(session, introduction, decision, nowMs);
       return;
     }
     if (decision.closes !== null && existing !== undefined) {
-      this.#modules.close(existing, duplicateOf(introduction), nowMs);
+      this.#deps.close(existing, duplicateConnectionReason(introduction), nowMs);
     }
     if (decision.reason.code === 'duplicate-connection' && !session.outbound) {
-      this.#modules.doubt(existing, nowMs);
+      this.#deps.probe(existing, nowMs);
     }
     const hasOurName = introduction.name === name && introduction.uid !== uid;
     const tells = hasOurName && introduction.seniorityMs !== null;
     const refusal = tells ? names.refusalFor(introduction.uid, nowMs) : null;
-    const last = refusal && { tag: TAG.nameTaken, payload: refusal };
+    const last = refusal && { tag: CONTROL_TAG.nameTaken, payload: refusal };
     session.connection.refuse(decision.reason, nowMs, last);
-    if (hasOurName) names.handleNamesake(introduction, session, nowMs);
+    if (hasOurName) names.handleSameNamePeer(introduction, session, nowMs);
   }
 
   /** Returns true if the peer presents another host's name and UID without that host's key. */
-  #isImpostor({ name, uid, hostKey }: Introduction): boolean {
-    const there = this.#modules.table.byPeer(name)?.introduction;
-    const isKnownUid = this.#modules.view.uidOf(name) === uid;
+  #isImpostor({ name, uid, hostKey }: PeerHandshakeInfo): boolean {
+    const there = this.#deps.table.byPeer(name)?.introduction;
+    const isKnownUid = this.#deps.view.uidOf(name) === uid;
     const known = isKnownUid ? (this.#options.members?.keyOf(name) ?? null) : null;
     const key = there?.uid === uid ? there.hostKey : known;
     return key !== null && (hostKey === null || !equalBytes(key, hostKey));
@@ -285,20 +289,17 @@ export class AdmissionControl {
    * Starts a name check if another host with the same peer name may still be alive. Returns true if
    * the new peer must wait for the result (see duplicate-peer-name.ts).
    */
-  #waitForNameCheck(newcomer: Introduction, nowMs: number): boolean {
+  #waitForNameCheck(newcomer: PeerHandshakeInfo, nowMs: number): boolean {
     const { name, uid } = newcomer;
-    const { names } = this.#modules;
+    const { names } = this.#deps;
     if (name === this.#options.name || this.#options.maxVersion < 3) return false;
     const isOther = this.#knownUids(name).some((run) => run !== uid && !names.isGone(run, nowMs));
-    return isOther && names.ask(newcomer, nowMs);
+    return isOther && names.queryOwner(newcomer, nowMs);
   }
 
   /** Returns the UIDs that the session table and the topology have for this peer name. */
   #knownUids(name: PeerName): bigint[] {
-    const known = [
-      this.#modules.table.byPeer(name)?.introduction.uid,
-      this.#modules.view.uidOf(name),
-    ];
+    const known = [this.#deps.table.byPeer(name)?.introduction.uid, this.#deps.view.uidOf(name)];
     return known.filter((uid) => uid !== undefined);
   }
 
@@ -306,18 +307,20 @@ export class AdmissionControl {
    * Refuses a waiting peer because another host keeps its name.
    * @param answer The reply from the current owner of the name.
    */
-  refuseNamesake(uid: bigint, answer: Uint8Array, nowMs: number): void {
+  refuseDuplicateName(uid: bigint, answer: Uint8Array, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
       if (introduction.uid !== uid) continue;
       const { name, seniorityMs } = introduction;
-      const address =
-        this.#modules.table.byPeer(name)?.remoteAddr ?? this.#modules.view.addressOf(name);
+      const address = this.#deps.table.byPeer(name)?.remoteAddr ?? this.#deps.view.addressOf(name);
       const { nickname } = decodeNameMessage(answer);
       const holder = `the host ${excerpt(nickname)} (${address || 'address unknown'})`;
-      const reason = nameTaken({ ...introduction, remoteAddr: session.remoteAddr }, holder);
-      const last = { tag: TAG.nameTaken, payload: encodeRefusal(address, answer) };
+      const reason = nameCollisionReason(
+        { ...introduction, remoteAddr: session.remoteAddr },
+        holder,
+      );
+      const last = { tag: CONTROL_TAG.nameTaken, payload: encodeNameRefusal(address, answer) };
       session.connection.refuse(reason, nowMs, seniorityMs === null ? null : last);
-      this.#modules.drain(session, nowMs);
+      this.#deps.drain(session, nowMs);
     }
   }
 
@@ -325,22 +328,28 @@ export class AdmissionControl {
    * Resumes admission for a waiting peer after the previous owner of its name has gone or released
    * the name.
    */
-  admitNamesake(uid: bigint, nowMs: number): void {
+  resumeAfterNameCheck(uid: bigint, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
       if (introduction.uid !== uid) continue;
       for (const run of this.#knownUids(introduction.name)) {
-        if (run !== uid) this.#modules.names.noteGone(run, nowMs);
+        if (run !== uid) this.#deps.names.handleEnded(run, nowMs);
       }
       this.#checkMembership(session, introduction, nowMs);
-      this.#modules.drain(session, nowMs);
+      this.#deps.drain(session, nowMs);
     }
   }
 
   /** Returns the sessions that are waiting for a name check. */
-  #waiting(): [Session, Introduction][] {
-    return [...this.#modules.table.all()].flatMap((session): [Session, Introduction][] => {
-      const { holding, isMeeting, introduction } = session.connection;
-      return holding && !isMeeting && introduction !== null ? [[session, introduction]] : [];
+  #waiting(): [Session, PeerHandshakeInfo][] {
+    return [...this.#deps.table.all()].flatMap((session): [Session, PeerHandshakeInfo][] => {
+      const {
+        isAwaitingAdmission: holding,
+        isCheckingMembership,
+        introduction,
+      } = session.connection;
+      return holding && !isCheckingMembership && introduction !== null
+        ? [[session, introduction]]
+        : [];
     });
   }
 
@@ -350,18 +359,18 @@ export class AdmissionControl {
    */
   #handleUnanswered(uid: bigint, nowMs: number): void {
     for (const [session, introduction] of this.#waiting()) {
-      const existing = this.#modules.table.byPeer(introduction.name);
-      const isOriginal = existing !== undefined && existing.introduction.seniorityMs === null;
-      if (introduction.uid !== uid || !isOriginal) continue;
-      this.#modules.doubt(existing, nowMs);
-      session.connection.refuse(duplicateOf(introduction), nowMs);
-      this.#modules.drain(session, nowMs);
+      const existing = this.#deps.table.byPeer(introduction.name);
+      const isLegacy = existing !== undefined && existing.introduction.seniorityMs === null;
+      if (introduction.uid !== uid || !isLegacy) continue;
+      this.#deps.probe(existing, nowMs);
+      session.connection.refuse(duplicateConnectionReason(introduction), nowMs);
+      this.#deps.drain(session, nowMs);
     }
-    this.admitNamesake(uid, nowMs);
+    this.resumeAfterNameCheck(uid, nowMs);
   }
 
   /** Notifies the membership layer that the session has been admitted. */
-  welcome({ connId }: Session, { name, hostKey }: Introduction, nowMs: number): void {
+  handleAdmitted({ connId }: Session, { name, hostKey }: PeerHandshakeInfo, nowMs: number): void {
     if (hostKey === null) this.#options.members?.welcomeOriginal(name);
     else this.#exchange?.welcome(connId, nowMs);
   }
@@ -372,26 +381,26 @@ export class AdmissionControl {
   }
 
   handleTimeout(nowMs: number): void {
-    for (const uid of this.#modules.names.takeUnanswered(nowMs)) this.#handleUnanswered(uid, nowMs);
+    for (const uid of this.#deps.names.takeUnanswered(nowMs)) this.#handleUnanswered(uid, nowMs);
   }
 
   nextTimeout(): Timeout | null {
-    return earliest(this.#exchange?.nextTimeout() ?? null, this.#modules.names.nextTimeout());
+    return earliestTimeout(this.#exchange?.nextTimeout() ?? null, this.#deps.names.nextTimeout());
   }
 
   /**
    * Updates the name checks when a session ends. If the peer closed the connection, its process has
    * probably exited, so a restarted router on that host does not have to wait.
    */
-  noteGone(session: Session, reason: LeaveReason, nowMs: number): void {
-    const { names } = this.#modules;
+  handleEnded(session: Session, reason: CloseReason, nowMs: number): void {
+    const { names } = this.#deps;
     const { introduction } = session.connection;
     if (introduction === null) return;
     if (!isAdmitted(session)) names.forget(introduction.uid);
     else if (CLOSED_BY_PEER.has(reason.code)) {
-      names.noteGone(introduction.uid, nowMs);
+      names.handleEnded(introduction.uid, nowMs);
       for (const [, { name, uid }] of this.#waiting()) {
-        if (name === introduction.name) this.admitNamesake(uid, nowMs);
+        if (name === introduction.name) this.resumeAfterNameCheck(uid, nowMs);
       }
     }
   }
@@ -399,7 +408,7 @@ export class AdmissionControl {
 
 function describeExisting(
   { connId, introduction, establishedMs }: AdmittedSession,
-  { uid, connections }: Introduction,
+  { uid, connections }: PeerHandshakeInfo,
   { outbound, openedMs }: Session,
   hasAsked: boolean,
 ): AdmissionView['existing'] {
@@ -407,29 +416,29 @@ function describeExisting(
   const old = { connectionUid, establishedMs };
   const isLost =
     (hasAsked && uid !== introduction.uid) ||
-    (!outbound && isLostByCaller(old, connections, openedMs));
+    (!outbound && isLostByInitiator(old, connections, openedMs));
   return { connId, connectionUid, isLost };
 }
 
-const impostorReason = ({ name, nickname }: Introduction): LeaveReason =>
-  leaveLater(
+const impostorReason = ({ name, nickname }: PeerHandshakeInfo): CloseReason =>
+  localCloseReason(
     'impostor',
     `a host claims to be ${excerpt(nickname)} (${formatPeerName(name)}) but does not have that host's key`,
   );
 
 function nonMemberReason(
-  { name, nickname }: Introduction,
+  { name, nickname }: PeerHandshakeInfo,
   { reason, byPeer }: Rejection,
-): LeaveReason {
+): CloseReason {
   const peer = `${excerpt(nickname)} (${formatPeerName(name)})`;
   if (reason === 'silent') {
-    return leaveLater('members-timeout', `${peer} did not send its list of members in time`);
+    return localCloseReason('members-timeout', `${peer} did not send its list of members in time`);
   }
   if (reason === 'removed') {
     return byPeer
-      ? leaveLater('removed', `${peer} says that this host was removed from the network`)
-      : leaveLater('peer-removed', `${peer} was removed from the network`);
+      ? localCloseReason('removed', `${peer} says that this host was removed from the network`)
+      : localCloseReason('peer-removed', `${peer} was removed from the network`);
   }
   const text = `${peer} and this host have different passwords; one of them must join again`;
-  return leaveLater(byPeer ? 'new-password' : 'missed-password', text);
+  return localCloseReason(byPeer ? 'new-password' : 'missed-password', text);
 }

@@ -2,7 +2,6 @@
 import { formatDuration } from '../core/duration.js';
 import { formatCidr } from '../core/ip.js';
 import { type PeerName, UNKNOWN_PEER } from '../core/peer-name.js';
-import type { Standings } from './book/standing.js';
 import type { Gossip } from './gossip/gossip.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshOptions } from './mesh-types.js';
@@ -10,8 +9,9 @@ import type { OverlaySwitch } from './overlay-switch.js';
 import type { DirectLinkStatus } from './pair/direct-links-through-nat.js';
 import type { Dialer, TargetStatus } from './peer/dial.js';
 import { versionRange } from './peer/handshake.js';
-import type { Refusal } from './peer/recent-refusals.js';
+import type { RefusedConnection } from './peer/recent-refusals.js';
 import type { AdmittedSession } from './peer/session-table.js';
+import type { PeerStateTracker } from './records/peer-state.js';
 import type { Sessions } from './sessions.js';
 import type {
   ConnectionStatus,
@@ -26,11 +26,11 @@ import type { Topology } from './topology/topology.js';
 /**
  * The mesh components that the status is built from, and the current monotonic and wall clock time.
  */
-export interface StatusSource {
+export interface MeshStatusSources {
   readonly topology: Topology;
   readonly sessions: Sessions;
   readonly dialer: Dialer;
-  readonly standings: Standings;
+  readonly peerStates: PeerStateTracker;
   readonly gossip: Gossip;
   readonly overlays: OverlaySwitch;
   readonly direct: readonly DirectLinkStatus[];
@@ -51,12 +51,12 @@ const NO_SESSION = {
   attributes: {},
   protocolVersion: null,
   ipv6Range: null,
-  isOriginal: false,
+  isLegacy: false,
 } as const;
 
-export function buildMeshStatus(options: MeshOptions, source: StatusSource): MeshStatus {
+export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources): MeshStatus {
   const { topology, sessions, dialer, nowMs } = source;
-  const versions = versionRange({ ...options, doorkeeper: options.members });
+  const versions = versionRange({ ...options, credentials: options.members });
   return {
     name: options.name,
     nickname: topology.table.self.nickname,
@@ -67,9 +67,11 @@ export function buildMeshStatus(options: MeshOptions, source: StatusSource): Mes
     peers: peerStatuses(topology),
     connections: connectionStatuses(source),
     routes: routeStatus(options, topology, source.direct),
-    detours: source.direct.flatMap(({ peer, fault }) => (fault === null ? [] : [{ peer, fault }])),
+    holePunchFailures: source.direct.flatMap(({ peer, fault }) =>
+      fault === null ? [] : [{ peer, fault }],
+    ),
     terminationCount: sessions.terminationCount,
-    targets: dialer.directTexts(),
+    targets: dialer.configuredTargets(),
     trustedSubnets: options.trustedSubnets.map(formatCidr),
     counters: countersOf(source),
     warnings: sessions.warnings(nowMs),
@@ -106,7 +108,7 @@ function peerStatuses({ table }: Topology): PeerStatus[] {
 /**
  * Lists admitted sessions, then dial targets without a session, then refused inbound connections.
  */
-function connectionStatuses(source: StatusSource): ConnectionStatus[] {
+function connectionStatuses(source: MeshStatusSources): ConnectionStatus[] {
   const { sessions, dialer, nowMs } = source;
   const statuses = [...sessions.table.admitted()].map((session) => sessionStatus(session, source));
   for (const target of dialer.targets()) {
@@ -116,7 +118,7 @@ function connectionStatuses(source: StatusSource): ConnectionStatus[] {
   return [...statuses, ...sessions.refusals(nowMs).map(refusalStatus)];
 }
 
-function sessionStatus(session: AdmittedSession, source: StatusSource): ConnectionStatus {
+function sessionStatus(session: AdmittedSession, source: MeshStatusSources): ConnectionStatus {
   const { peers } = source.topology.table;
   const { name, nickname, sessionKey, version, seniorityMs, ipv6Range } = session.introduction;
   const choice = source.overlays.choice(session.connId);
@@ -136,7 +138,7 @@ function sessionStatus(session: AdmittedSession, source: StatusSource): Connecti
     retryAt: null,
     protocolVersion: version,
     ipv6Range,
-    isOriginal: seniorityMs === null,
+    isLegacy: seniorityMs === null,
   };
 }
 
@@ -152,7 +154,7 @@ const NO_ROUTE_CODES = /^tcp-(enetunreach|eafnosupport)$/;
 /**
  * Returns the status of a dial target, or null if the target is connected or not currently needed.
  */
-function targetStatus(target: TargetStatus, source: StatusSource): ConnectionStatus | null {
+function targetStatus(target: TargetStatus, source: MeshStatusSources): ConnectionStatus | null {
   const { address, state, lastError, tryAtMs, isInMesh, direct } = target;
   if (isInMesh && !direct && NO_ROUTE_CODES.test(lastError?.code ?? '')) return null;
   const peer = target.peer === null ? null : { name: target.peer, nickname: target.nickname };
@@ -160,7 +162,7 @@ function targetStatus(target: TargetStatus, source: StatusSource): ConnectionSta
   const isDialling = state === 'attempting' || state === 'waiting';
   const mayBeStopped = isDialling && !REFUSAL_CODES.test(lastError?.code ?? '');
   const absenceReason =
-    peer === null || !mayBeStopped ? null : expectedAbsenceReason(peer.name, source.standings);
+    peer === null || !mayBeStopped ? null : expectedAbsenceReason(peer.name, source.peerStates);
   if (absenceReason !== null)
     return { ...common, state: 'stopped', lastError: absenceReason, retryAt: null };
   switch (state) {
@@ -182,9 +184,9 @@ function targetStatus(target: TargetStatus, source: StatusSource): ConnectionSta
  */
 function expectedAbsenceReason(
   peer: PeerName,
-  standings: Standings,
+  standings: PeerStateTracker,
 ): ConnectionStatus['lastError'] {
-  const standing = standings.of(peer);
+  const standing = standings.stateOf(peer);
   if (standing === 'here' || standing === 'missing') return null;
   const text =
     standing === 'stopped'
@@ -193,7 +195,7 @@ function expectedAbsenceReason(
   return { code: `peer-${standing}`, text };
 }
 
-function refusalStatus({ address, code, text }: Refusal): ConnectionStatus {
+function refusalStatus({ address, code, text }: RefusedConnection): ConnectionStatus {
   const lastError = { code, text };
   return { ...NO_SESSION, state: 'failed', address, outbound: false, lastError, retryAt: null };
 }
@@ -215,7 +217,7 @@ function routeStatus(
   };
 }
 
-function countersOf(source: StatusSource): Record<string, number> {
+function countersOf(source: MeshStatusSources): Record<string, number> {
   const { topology, sessions, dialer, gossip, overlays, counters } = source;
   return {
     ...counters.all(),
@@ -225,6 +227,6 @@ function countersOf(source: StatusSource): Record<string, number> {
     ...overlays.counters,
     'route-recalculations': topology.routes.recalculations,
     'gossip-broadcasts-unrouted': topology.routes.walksRefused,
-    'callers-waiting': sessions.waitingCount,
+    'inbound-connections-queued': sessions.waitingCount,
   };
 }

@@ -11,7 +11,7 @@ import { concatBytes } from '../core/bytes.js';
 import { GobDecoder, GobEncoder, gob } from '../core/gob/index.js';
 import type { PeerName } from '../core/peer-name.js';
 
-export const TAG = {
+export const CONTROL_TAG = {
   heartbeat: 0,
   sleeveEstablished: 1,
   sleeveFragmentationReceived: 2,
@@ -45,9 +45,9 @@ export type GossipMessage = {
 );
 
 export const GOSSIP_TAGS = {
-  gossip: TAG.gossip,
-  unicast: TAG.gossipUnicast,
-  broadcast: TAG.gossipBroadcast,
+  gossip: CONTROL_TAG.gossip,
+  unicast: CONTROL_TAG.gossipUnicast,
+  broadcast: CONTROL_TAG.gossipBroadcast,
 } as const;
 
 export interface OverlayControlMessage {
@@ -79,11 +79,11 @@ export function decodeGossip(tag: number, bytes: Uint8Array): GossipMessage {
     channel: decoder.next(gob.string),
     source: decoder.next(gob.uint48) as PeerName,
   };
-  if (tag === TAG.gossipUnicast) {
+  if (tag === CONTROL_TAG.gossipUnicast) {
     const destination = decoder.next(gob.uint48) as PeerName;
     return { kind: 'unicast', ...head, destination, payload: decoder.next(gob.bytes) };
   }
-  const kind = tag === TAG.gossip ? 'gossip' : 'broadcast';
+  const kind = tag === CONTROL_TAG.gossip ? 'gossip' : 'broadcast';
   return { kind, ...head, payload: decoder.next(gob.bytes) };
 }
 
@@ -105,7 +105,7 @@ export function encodeOverlayControl(
 ): TaggedPayload {
   if (oldStyle) return { tag: message.subTag, payload: message.data };
   const head = Uint8Array.of(message.forwarderIndex, message.subTag);
-  return { tag: TAG.overlayControl, payload: concatBytes(head, message.data) };
+  return { tag: CONTROL_TAG.overlayControl, payload: concatBytes(head, message.data) };
 }
 
 /**
@@ -119,7 +119,9 @@ export function decodeOverlayControl(
   oldStyle: boolean,
 ): OverlayControlMessage | null {
   if (oldStyle) {
-    return tag === TAG.overlayControl ? null : { forwarderIndex: 0, subTag: tag, data: payload };
+    return tag === CONTROL_TAG.overlayControl
+      ? null
+      : { forwarderIndex: 0, subTag: tag, data: payload };
   }
   const [forwarderIndex, subTag] = payload;
   if (forwarderIndex === undefined || subTag === undefined) return null;
@@ -129,6 +131,7 @@ export function decodeOverlayControl(
 /** Returns true if messages with this tag are addressed to one of the connection's overlays. */
 export function isOverlayTag(tag: number): boolean {
   return (
-    tag === TAG.overlayControl || (tag >= TAG.sleeveEstablished && tag <= TAG.sleevePmtuVerified)
+    tag === CONTROL_TAG.overlayControl ||
+    (tag >= CONTROL_TAG.sleeveEstablished && tag <= CONTROL_TAG.sleevePmtuVerified)
   );
 }

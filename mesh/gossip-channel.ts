@@ -34,7 +34,7 @@ export interface GossipData {
 }
 
 /** State that is split into independent parts, which neighbours can compare by digest. */
-export interface StateParts {
+export interface DigestibleState {
   /**
    * Returns a uniformly distributed 64-bit digest of each part, keyed by a 48-bit number such as a
    * peer name. Peers with identical parts have identical digests. Empty parts are omitted.
@@ -69,13 +69,13 @@ export interface GossipChannel {
   /** Returns the complete state, for periodic gossip and new connections. */
   completeState(): GossipData | null;
   /** The state's parts, for digest comparison. If undefined, the complete state is always sent. */
-  readonly parts?: StateParts | undefined;
+  readonly parts?: DigestibleState | undefined;
   /** Whether the channel starts its own digest comparison with new neighbours. */
-  readonly greets?: boolean;
+  readonly startsOwnComparison?: boolean;
 }
 
 /** A channel with optional handlers. Messages that have no handler are ignored. */
-export type AnyChannel = Pick<GossipChannel, 'name'> & Partial<GossipChannel>;
+export type PartialGossipChannel = Pick<GossipChannel, 'name'> & Partial<GossipChannel>;
 
 /** Sends messages on a gossip channel. Returned when the channel is registered. */
 export interface GossipSender {
@@ -90,21 +90,21 @@ export interface GossipSender {
 }
 
 /** A no-op sender for channels that are not registered yet. */
-export const NO_SENDER: GossipSender = {
+export const NOOP_GOSSIP_SENDER: GossipSender = {
   unicast: () => false,
   broadcast: () => {},
   neighbours: () => {},
 };
 
 /** A gossip sender with the additional operations that the topology channel needs. */
-export interface LinkSender extends GossipSender {
+export interface TopologyGossipSender extends GossipSender {
   /** Sends data to one neighbour, even if its data path is not established yet. */
   neighbour(peer: PeerName, data: GossipData): void;
   /**
    * Sends data to random neighbours. For bulk data, at most `count` digest-capable neighbours get a
    * digest comparison and the rest of them get nothing, which avoids duplicate transfers.
    */
-  some(data: GossipData, count: number): void;
+  spreadLimited(data: GossipData, count: number): void;
   /**
    * Starts a digest comparison with the given neighbours, or with all neighbours if `peers` is
    * null.

@@ -9,7 +9,7 @@ import type { Members } from './members/members.js';
 import type { Overlay } from './overlay.js';
 import type { ProtocolVersion } from './peer/connection.js';
 import type { DialAction } from './peer/dial.js';
-import type { NameHolder } from './peer/duplicate-peer-name.js';
+import type { PeerNameOwner } from './peer/duplicate-peer-name.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
 import type { Cipher } from './peer/negotiate-cipher.js';
 
@@ -32,19 +32,19 @@ export interface MeshOptions {
   readonly connLimit: number;
   /**
    * The largest network size at which this router connects to every host. Defaults to
-   * DEFAULT_EAGER.
+   * DEFAULT_FULL_MESH_LIMIT.
    */
   readonly eager?: number;
   readonly trustedSubnets: readonly Cidr[];
   /** Whether an address belongs to the overlay and so must not be used to reach a peer. */
-  readonly isOwn?: ((ip: Ip) => boolean) | undefined;
+  readonly isOverlayAddress?: ((ip: Ip) => boolean) | undefined;
   /** Accepted data plane ciphers, in order of preference. Must not be empty. */
   readonly ciphers: readonly Cipher[];
   /** Additional feature map entries. Routers ignore keys that they do not recognise. */
   readonly extraFeatures: Readonly<Record<string, string>>;
 }
 
-export interface MeshModules {
+export interface MeshDeps {
   readonly random: Random;
   /** Overrides the members' host keys, for simulations without a password. */
   readonly keys?: KeyBook;
@@ -96,7 +96,7 @@ export type MeshAction =
    * Reports that another host keeps this peer name. All sessions are closed, and the router must
    * restart with a new name.
    */
-  | { readonly type: 'name-lost'; readonly holder: NameHolder }
+  | { readonly type: 'name-lost'; readonly holder: PeerNameOwner }
   /**
    * Asks the runner to persist the configured peers, as the user typed them, and the known
    * neighbours.

@@ -11,39 +11,38 @@
  *   pollAction <── writes and closes, then dials, then gossip for writable sockets
  */
 import { strict as assert } from 'node:assert';
-import { earliest, type Timeout } from '../core/clock.js';
-import { DEFAULT_EAGER } from '../core/limits.js';
+import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { DEFAULT_FULL_MESH_LIMIT } from '../core/limits.js';
 import type { PeerName } from '../core/peer-name.js';
 import { RateLimitedLog } from '../core/rate-limited-log.js';
-import { Book } from './book/book.js';
-import { encodePages, SUBJECT } from './book/page.js';
-import { type HostState, type Standing, Standings } from './book/standing.js';
 import { buildMeshStatus } from './build-mesh-status.js';
 import { isOverlayTag } from './control-message.js';
-
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
-import type { AnyChannel, GossipSender, LinkSender } from './gossip-channel.js';
+import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
 import type { KeyBook } from './members/key-book.js';
 import { CardsChannel } from './members/legacy/cards-channel.js';
 import { MeshCounters } from './mesh-counters.js';
-import type { MeshAction, MeshModules, MeshOptions, NewSocket } from './mesh-types.js';
+import type { MeshAction, MeshDeps, MeshOptions, NewSocket } from './mesh-types.js';
 import { Neighbours } from './neighbours.js';
 import type { DataCipher } from './overlay.js';
 import { OverlaySwitch, type OverlaySwitchAction, type PeerEvent } from './overlay-switch.js';
 import { publicIpv4 } from './pair/candidates.js';
 import { RelayedPeers } from './pair/relayed-peers.js';
+import { type CloseReason, localCloseReason } from './peer/close-reasons.js';
+import type { ResolvedTarget } from './peer/configured-peers.js';
 import type { DialError } from './peer/dial-target-backoff.js';
-import type { ConnectItem } from './peer/direct-peers.js';
-import { NameClaims, type NameHolder } from './peer/duplicate-peer-name.js';
+import { NameClaims, type PeerNameOwner } from './peer/duplicate-peer-name.js';
 import type { KnownPeer } from './peer/known-neighbours.js';
-import { type LeaveReason, leaveLater } from './peer/leave-reasons.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
+import { type AnnouncedHostState, type PeerState, PeerStateTracker } from './records/peer-state.js';
+import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/record.js';
+import { RecordStore } from './records/record-store.js';
 import { SessionGossip } from './session-gossip.js';
 import { SessionOverlays } from './session-overlays.js';
 import { Sessions } from './sessions.js';
 import type { MeshStatus } from './status.js';
-import { ChosenLinks, EAGER_FEATURE, fewLinkedNeighbours } from './topology/chosen-links.js';
-import { callableAddress } from './topology/link-address.js';
+import { EAGER_FEATURE, LinkSelector, poorlyConnectedNeighbours } from './topology/chosen-links.js';
+import { findPeerAddress } from './topology/link-address.js';
 import type { PeerTable } from './topology/peer-table.js';
 import type { Routes } from './topology/routes.js';
 import { Topology } from './topology/topology.js';
@@ -55,7 +54,7 @@ import { VersionLimits } from './topology/version-limits.js';
  */
 const RELEASE_DELAY_MS = 1_000;
 
-const INTERNAL_ERROR = leaveLater(
+const INTERNAL_ERROR = localCloseReason(
   'internal-error',
   'internal error while handling a message from the peer; see the log of this router',
 );
@@ -67,7 +66,7 @@ export class Mesh {
    */
   onPending: () => void = () => {};
   /** The replicated store of the records that each host publishes about itself. */
-  readonly book: Book;
+  readonly records: RecordStore;
   /**
    * Returns the reason why traffic to newly connected peers must be held, or null if traffic may
    * flow. Call `onPending` whenever the result changes.
@@ -76,10 +75,10 @@ export class Mesh {
   readonly #options: MeshOptions;
   readonly #counters = new MeshCounters();
   readonly #topology: Topology;
-  readonly #topologySender: LinkSender;
-  readonly #standings: Standings;
+  readonly #topologySender: TopologyGossipSender;
+  readonly #standings: PeerStateTracker;
   /** The state that this router announces to its neighbours when it stops. */
-  #shutdownState: HostState = 'stopped';
+  #shutdownState: AnnouncedHostState = 'stopped';
   /**
    * Whether another host has taken over this peer name. If so, a shutdown announcement would be
    * attributed to that host.
@@ -110,11 +109,11 @@ export class Mesh {
   /** Timestamp of the last input, which `pollAction` uses as the current time. */
   #nowMs = 0;
 
-  constructor(options: MeshOptions, modules: MeshModules) {
-    assert(modules.overlays.length > 0, 'the mesh requires at least one overlay');
+  constructor(options: MeshOptions, deps: MeshDeps) {
+    assert(deps.overlays.length > 0, 'the mesh requires at least one overlay');
     const { name, discovery, connLimit } = options;
-    const eager = discovery ? (options.eager ?? DEFAULT_EAGER) : Number.POSITIVE_INFINITY;
-    const chosen = new ChosenLinks({ self: name, eager, connLimit }, modules);
+    const eager = discovery ? (options.eager ?? DEFAULT_FULL_MESH_LIMIT) : Number.POSITIVE_INFINITY;
+    const chosen = new LinkSelector({ self: name, eager, connLimit }, deps);
     const announced = discovery ? { [EAGER_FEATURE]: `${chosen.eager}` } : {};
     this.#options = {
       ...options,
@@ -122,24 +121,24 @@ export class Mesh {
       ciphers: options.ciphers.filter((name) => options.maxVersion >= 3 || name === 'nacl'),
       extraFeatures: { ...options.extraFeatures, ...announced },
     };
-    const { random } = modules;
-    const log = new RateLimitedLog(modules);
+    const { random } = deps;
+    const log = new RateLimitedLog(deps);
     const counters = this.#counters;
     const count = (event: string): void => counters.add(event);
     const nowMs = (): number => this.#nowMs;
     const onPending = (): void => this.onPending();
-    const overlays = new OverlaySwitch({ overlays: modules.overlays, onPending });
-    const keys = options.maxVersion < 3 ? null : (modules.keys ?? options.members);
-    this.book = new Book({
+    const overlays = new OverlaySwitch({ overlays: deps.overlays, onPending });
+    const keys = options.maxVersion < 3 ? null : (deps.keys ?? options.members);
+    this.records = new RecordStore({
       self: name,
       count,
       keys,
-      isSigned: modules.isSigned,
+      isSigned: deps.isSigned,
       isPresent: (peer) => this.topology.peers.has(peer),
-      nowMs: () => modules.clock?.nowMs() ?? this.#nowMs,
-      wallMs: () => modules.clock?.wallMs() ?? 0,
+      nowMs: () => deps.clock?.nowMs() ?? this.#nowMs,
+      wallMs: () => deps.clock?.wallMs() ?? 0,
     });
-    const topology = this.#makeTopology(modules, keys);
+    const topology = this.#makeTopology(deps, keys);
     this.#overlays = overlays;
     this.#topology = topology;
     const { table, routes, channel } = topology;
@@ -151,11 +150,11 @@ export class Mesh {
       // Only count established sessions, because a neighbour that we have admitted may still refuse
       // us.
       isAlone: () => [...this.#sessions.table.admitted()].every(({ established }) => !established),
-      knowsOnlyOriginals: () =>
-        this.#sessions.table.originals().length === this.#sessions.table.admittedCount,
+      hasOnlyLegacyNeighbours: () =>
+        this.#sessions.table.legacySessions().length === this.#sessions.table.admittedCount,
       onAnswer: (uid, kept) => {
-        if (kept === null) this.#sessions.admission.admitNamesake(uid, this.#nowMs);
-        else this.#sessions.admission.refuseNamesake(uid, kept, this.#nowMs);
+        if (kept === null) this.#sessions.admission.resumeAfterNameCheck(uid, this.#nowMs);
+        else this.#sessions.admission.refuseDuplicateName(uid, kept, this.#nowMs);
       },
       onLost: (holder) => this.#loseName(holder),
     });
@@ -170,7 +169,7 @@ export class Mesh {
         nickname: () => table.self.nickname,
         isKnown: (name) => table.peers.has(name) || this.#neighbours.dialer.knows(name),
         uidOf: (name) => table.peers.get(name)?.uid || undefined,
-        addressOf: (name) => callableAddress(name, table.peers.values()),
+        addressOf: (name) => findPeerAddress(name, table.peers.values()),
         isTopologyFull: (name) => table.full && !table.peers.has(name),
         needsLink: (name, uid) => this.#neighbours.needsLink(name, uid),
         overlays: overlays.names,
@@ -179,7 +178,7 @@ export class Mesh {
       onMembersChanged: () => {
         this.#actions.push({ type: 'members-changed' });
         this.#relayed.handleMembersChanged();
-        this.book.reviewSoon();
+        this.records.reviewSoon();
         this.#identities?.tell(this.#keylessNeighbours());
         this.#compareAfterRelease();
       },
@@ -212,13 +211,13 @@ export class Mesh {
         if (!table.peers.has(peer)) this.#forgetPeer(peer);
       },
     });
-    this.#standings = new Standings({
+    this.#standings = new PeerStateTracker({
       self: name,
       nowMs,
-      book: this.book,
+      records: this.records,
       uidOf: (peer) => table.peers.get(peer)?.uid ?? 0n,
-      onNews: () => {
-        this.#relayed.direct?.review((peer) => !this.isExcused(peer));
+      onChange: () => {
+        this.#relayed.direct?.review((peer) => !this.isExpectedAbsent(peer));
         this.#neighbours.dialer.refreshSoon(this.#nowMs);
       },
     });
@@ -227,7 +226,7 @@ export class Mesh {
       chosen,
       sessions,
       topology: table,
-      standings: this.#standings,
+      peerStates: this.#standings,
       nowMs,
       count,
       canReach: (peer) => this.canReach(peer),
@@ -237,7 +236,7 @@ export class Mesh {
       { localPeer: options.name },
       {
         routes: () => routes.forGossip(this.#nowMs),
-        fewLinked: () => fewLinkedNeighbours(table.self, table.peers),
+        fewLinked: () => poorlyConnectedNeighbours(table.self, table.peers),
         connectionTo: (peer) => sessions.table.byPeer(peer)?.connId,
         onError: (connId, message, error, nowMs) =>
           this.#messages.handleInvalid(connId, message, error, nowMs),
@@ -247,7 +246,7 @@ export class Mesh {
     this.#messages = new SessionGossip({ self: name, gossip, sessions, counters, log, onPending });
     this.#topologySender = gossip.register(channel);
     topology.awaitsMore = () => gossip.hasMore;
-    this.book.sender = this.#messages.register(this.book);
+    this.records.sender = this.#messages.register(this.records);
     const { members, maxVersion } = options;
     this.#identities = members === null || maxVersion < 3 ? null : new CardsChannel(members);
     const { pairing, direct } = this.#relayed;
@@ -268,13 +267,13 @@ export class Mesh {
   }
 
   /** Returns whether the peer is present, or else the reason for its absence. */
-  standingOf(peer: PeerName): Standing {
-    return this.#standings.of(peer);
+  peerState(peer: PeerName): PeerState {
+    return this.#standings.stateOf(peer);
   }
 
   /** Returns true if the peer is absent because it was stopped, has left or was removed. */
-  isExcused(peer: PeerName): boolean {
-    const standing = this.standingOf(peer);
+  isExpectedAbsent(peer: PeerName): boolean {
+    const standing = this.peerState(peer);
     return standing !== 'here' && standing !== 'missing';
   }
 
@@ -282,32 +281,32 @@ export class Mesh {
    * Returns true if the peer has run `weave reset`, or was removed with `weave rmpeer` on this
    * host.
    */
-  isGoneForGood(peer: PeerName): boolean {
-    return this.#standings.isGoneForGood(peer);
+  hasLeftPermanently(peer: PeerName): boolean {
+    return this.#standings.hasLeftPermanently(peer);
   }
 
   /** Returns true if another host may have this peer name, and so may own the same resources. */
-  isNameInDoubt(nowMs: number): boolean {
-    return this.#names.isInDoubt(this.#sessions.table.originals().length > 0, nowMs);
+  mayHaveNameConflict(nowMs: number): boolean {
+    return this.#names.isInDoubt(this.#sessions.table.legacySessions().length > 0, nowMs);
   }
 
   /** Returns true if `--min-protocol-version` allows connections to Weave Net 2. */
-  admitsOriginals(): boolean {
+  admitsLegacyPeers(): boolean {
     return this.#options.minVersion < 3;
   }
 
   /**
    * Returns true if this host is behind NAT, based on the source addresses that neighbours observe.
    */
-  isTranslated(): boolean {
-    return this.#relayed.isTranslated();
+  isBehindNat(): boolean {
+    return this.#relayed.isBehindNat();
   }
 
   /**
    * Returns the number of configured peers, excluding addresses that turned out to be this host.
    */
   targetCount(): number {
-    return this.#neighbours.dialer.foreignDirectCount();
+    return this.#neighbours.dialer.remoteTargetCount();
   }
 
   /** The most recently calculated routes. */
@@ -322,11 +321,11 @@ export class Mesh {
     this.#neighbours.start(nowMs);
     this.#names.start(nowMs);
     this.#topology.start(this.#topologySender, nowMs);
-    this.#standings.say('here');
+    this.#standings.publishState('here');
   }
 
   /** Registers a component that replicates its state by gossip. Call before `start`. */
-  registerChannel(channel: AnyChannel): GossipSender {
+  registerChannel(channel: PartialGossipChannel): GossipSender {
     return this.#messages.register(channel);
   }
 
@@ -369,16 +368,16 @@ export class Mesh {
   }
 
   /** Releases an inbound connection whose socket has been taken over by the join protocol. */
-  handleGuest(connId: number, nowMs: number): void {
+  handleJoinClient(connId: number, nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#sessions.handleGuest(connId, nowMs);
+    this.#sessions.handleJoinClient(connId, nowMs);
   }
 
   /**
    * Closes a connection after `handleBytes` threw an unexpected error. Other connections are
    * unaffected.
    */
-  handleFault(connId: number, nowMs: number): void {
+  handleInternalError(connId: number, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#counters.add('internal-errors');
     const session = this.#sessions.table.get(connId);
@@ -415,7 +414,7 @@ export class Mesh {
     this.#topology.handleTimeout(nowMs);
     this.#gossip.handleTimeout(nowMs);
     this.#relayed.direct?.handleTimeout(nowMs);
-    this.book.handleTimeout(nowMs);
+    this.records.handleTimeout(nowMs);
     this.#neighbours.review(nowMs);
     if (this.#gossipAtMs !== null && nowMs >= this.#gossipAtMs) {
       this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
@@ -426,15 +425,15 @@ export class Mesh {
   }
 
   nextTimeout(): Timeout | null {
-    let next = earliest(this.#neighbours.nextTimeout(), this.#topology.nextTimeout());
-    next = earliest(next, this.#sessions.nextTimeout(this.#nowMs));
-    next = earliest(next, this.#relayed.direct?.nextTimeout() ?? null);
-    next = earliest(next, this.book.nextTimeout());
+    let next = earliestTimeout(this.#neighbours.nextTimeout(), this.#topology.nextTimeout());
+    next = earliestTimeout(next, this.#sessions.nextTimeout(this.#nowMs));
+    next = earliestTimeout(next, this.#relayed.direct?.nextTimeout() ?? null);
+    next = earliestTimeout(next, this.records.nextTimeout());
     if (this.#gossip.hasMore) {
-      next = earliest(next, { atMs: this.#nowMs, reason: 'rest of a large message' });
+      next = earliestTimeout(next, { atMs: this.#nowMs, reason: 'rest of a large message' });
     }
     if (this.#gossipAtMs === null) return next;
-    return earliest(next, { atMs: this.#gossipAtMs, reason: 'periodic gossip' });
+    return earliestTimeout(next, { atMs: this.#gossipAtMs, reason: 'periodic gossip' });
   }
 
   /**
@@ -459,7 +458,7 @@ export class Mesh {
   }
 
   /** Adds configured peers, or replaces the whole list. Existing connections stay open. */
-  connect(items: readonly ConnectItem[], replace: boolean, nowMs: number): void {
+  connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#neighbours.connect(items, replace, nowMs);
   }
@@ -503,7 +502,7 @@ export class Mesh {
   handleNetworkChange(lost: ReadonlySet<string>, rerouted: readonly number[], nowMs: number): void {
     this.#nowMs = nowMs;
     this.#sessions.closeLost(lost, nowMs);
-    for (const connId of rerouted) this.#sessions.test(connId, nowMs);
+    for (const connId of rerouted) this.#sessions.probe(connId, nowMs);
     this.#neighbours.dialer.retryNow(nowMs);
   }
 
@@ -517,13 +516,13 @@ export class Mesh {
    * Discards session keys and picks a new UID after this VM has been cloned or restored while
    * running.
    */
-  handleCopied(nowMs: number): void {
+  handleCloned(nowMs: number): void {
     this.#nowMs = nowMs;
-    this.#sessions.closeCopied(nowMs);
+    this.#sessions.closeAfterClone(nowMs);
     this.#relayed.direct?.review(() => false);
     this.#names.start(nowMs);
     this.#topology.renewSelf(nowMs);
-    this.#standings.say('here');
+    this.#standings.publishState('here');
     this.#neighbours.dialer.retryNow(nowMs);
   }
 
@@ -545,7 +544,7 @@ export class Mesh {
       topology: this.#topology,
       sessions: this.#sessions,
       dialer: this.#neighbours.dialer,
-      standings: this.#standings,
+      peerStates: this.#standings,
       gossip: this.#gossip,
       overlays: this.#overlays,
       direct: this.#relayed.direct?.status() ?? [],
@@ -563,7 +562,7 @@ export class Mesh {
     for (const listener of this.#peerGoneListeners) listener(peer);
   }
 
-  #makeTopology({ random, clock }: MeshModules, keys: KeyBook | null): Topology {
+  #makeTopology({ random, clock }: MeshDeps, keys: KeyBook | null): Topology {
     const { name, nickname, uid, shortId } = this.#options;
     return new Topology(
       { self: { name, nickname, uid, shortId } },
@@ -574,19 +573,19 @@ export class Mesh {
           keys &&
           new VersionLimits({
             self: name,
-            book: this.book,
+            records: this.records,
             hasKey: (host) => keys.keyOf(host) !== null,
             onRaised: () => this.#topology.compareSoon(this.#nowMs),
           }),
         onForwarding: (tables) => {
           this.#relayed.handleForwarding(tables, this.#nowMs);
-          this.book.reviewSoon();
+          this.records.reviewSoon();
           for (const listener of this.#peersChangedListeners) listener();
         },
         onRival: (rival, nowMs) => this.#names.handleRival(rival, nowMs),
         onAddressesLearnt: (nowMs) => this.#neighbours.dialer.refreshSoon(nowMs),
         onPeerRemoved: (peer) => {
-          this.book.reviewSoon();
+          this.records.reviewSoon();
           if (!this.#relayed.linger(peer)) this.#forgetPeer(peer);
         },
       },
@@ -612,7 +611,7 @@ export class Mesh {
       .map(({ name }) => name);
   }
 
-  #loseName(holder: NameHolder): void {
+  #loseName(holder: PeerNameOwner): void {
     if (this.#stopping) return;
     this.#hasLostName = true;
     this.#actions.push({ type: 'name-lost', holder });
@@ -635,7 +634,7 @@ export class Mesh {
     };
     const needsFullState = this.#topology.linkAdded({ ...link, comparesDigests: digests }, nowMs);
     this.#gossip.addConnection(connId, digests, nowMs);
-    this.#gossip.greet(connId, outbound, needsFullState);
+    this.#gossip.syncNewConnection(connId, outbound, needsFullState);
     this.#neighbours.handleAdmitted(session, nowMs);
     this.#relayed.direct?.forget(name);
     this.#paths.open(session, cipher);
@@ -646,7 +645,7 @@ export class Mesh {
     else this.#messages.handleMessage(session, tag, payload, nowMs);
   }
 
-  #handleEnded(session: Session, reason: LeaveReason, superseded: boolean, nowMs: number): void {
+  #handleEnded(session: Session, reason: CloseReason, superseded: boolean, nowMs: number): void {
     const { connId } = session;
     if (isAdmitted(session)) {
       if (!superseded) this.#topology.linkRemoved(session.introduction.name, nowMs);
@@ -666,7 +665,7 @@ export class Mesh {
   #handlePeerEvent(event: PeerEvent, nowMs: number): void {
     switch (event.type) {
       case 'pair-wanted':
-        this.#relayed.pairing?.want(event.peer, nowMs);
+        this.#relayed.pairing?.requestKey(event.peer, nowMs);
         return;
       case 'pair-too-big':
         this.#relayed.pairing?.reportMtu(event.source, event.destination, event.mtu);
@@ -686,9 +685,9 @@ export class Mesh {
    */
   #processPending(): void {
     this.#paths.settle(this.#nowMs);
-    this.#sessions.admission.settle(this.#nowMs);
+    this.#sessions.admission.flush(this.#nowMs);
     for (;;) {
-      if (this.#sessions.admitNextCaller(this.#nowMs)) continue;
+      if (this.#sessions.startNextInbound(this.#nowMs)) continue;
       const action = this.#overlays.pollAction();
       if (action === null) return;
       this.#handleOverlay(action, this.#nowMs);
@@ -696,10 +695,10 @@ export class Mesh {
   }
 
   #announceShutdown(nowMs: number): void {
-    this.#standings.say(this.#shutdownState);
-    const pages = this.book.pagesOf(this.#options.name, SUBJECT.host);
-    for (const payload of encodePages(pages)) {
-      this.#messages.sendAtOnce(this.book.name, payload, nowMs);
+    this.#standings.publishState(this.#shutdownState);
+    const pages = this.records.recordsFrom(this.#options.name, HOST_RECORD_TYPE.host);
+    for (const payload of encodeSignedRecords(pages)) {
+      this.#messages.sendAtOnce(this.records.name, payload, nowMs);
     }
   }
 }

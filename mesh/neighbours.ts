@@ -2,32 +2,32 @@
  * Manages this router's neighbours: which peers to dial (peer/dial.ts), which connections to close
  * as unnecessary (topology/chosen-links.ts), and which peers to remember across restarts.
  */
-import { earliest, type Timeout } from '../core/clock.js';
-import { formatEndpoint, ipOf } from '../core/ip.js';
+import { earliestTimeout, type Timeout } from '../core/clock.js';
+import { endpointIp, formatEndpoint } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
-import type { Dismissal, Standings } from './book/standing.js';
 import type { MeshAction, MeshOptions } from './mesh-types.js';
-import { besides } from './pair/candidates.js';
+import { alternativeEndpoints } from './pair/candidates.js';
+import { type CloseReason, localCloseReason } from './peer/close-reasons.js';
+import type { ResolvedTarget } from './peer/configured-peers.js';
 import { Dialer } from './peer/dial.js';
-import type { ConnectItem } from './peer/direct-peers.js';
-import { type LeaveReason, leaveLater } from './peer/leave-reasons.js';
 import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
+import type { PeerDepartureKind, PeerStateTracker } from './records/peer-state.js';
 import type { Sessions } from './sessions.js';
-import type { ChosenLinks } from './topology/chosen-links.js';
+import type { LinkSelector } from './topology/chosen-links.js';
 import type { PeerTable } from './topology/peer-table.js';
 
-const UNUSED = leaveLater(
+const UNUSED = localCloseReason(
   'unused',
   'no workload is using this connection, and the peer is reachable through other peers',
 );
 
-export interface NeighboursModules {
+export interface NeighboursDeps {
   readonly random: Random;
-  readonly chosen: ChosenLinks;
+  readonly chosen: LinkSelector;
   readonly sessions: Sessions;
   readonly topology: PeerTable;
-  readonly standings: Standings;
+  readonly peerStates: PeerStateTracker;
   readonly nowMs: () => number;
   readonly canReach: (peer: PeerName) => boolean;
   /** Increments the counter for an event. */
@@ -38,16 +38,22 @@ export interface NeighboursModules {
 export class Neighbours {
   readonly dialer: Dialer;
   readonly #self: PeerName;
-  readonly #modules: NeighboursModules;
+  readonly #deps: NeighboursDeps;
   /** The value of `#targetsKey` when the targets were last saved. */
   #savedTargets = '';
 
-  constructor(options: MeshOptions, modules: NeighboursModules) {
-    const { name: self, port: ownPort, discovery, connLimit, isOwn = () => false } = options;
-    const { random, chosen, sessions, standings, nowMs } = modules;
-    const { peers } = modules.topology;
+  constructor(options: MeshOptions, deps: NeighboursDeps) {
+    const {
+      name: self,
+      port: ownPort,
+      discovery,
+      connLimit,
+      isOverlayAddress: isOwn = () => false,
+    } = options;
+    const { random, chosen, sessions, peerStates: standings, nowMs } = deps;
+    const { peers } = deps.topology;
     this.#self = self;
-    this.#modules = modules;
+    this.#deps = deps;
     this.dialer = new Dialer(
       { ownPort, discovery, connLimit },
       {
@@ -56,27 +62,29 @@ export class Neighbours {
           connections: sessions.table.admitted(),
           otherAddresses: (peer) => {
             const session = sessions.table.byPeer(peer);
-            const remote = ipOf(session?.remoteAddr ?? '');
+            const remote = endpointIp(session?.remoteAddr ?? '');
             if (session === undefined || remote === null) return [];
-            return besides(remote, session.introduction.addresses, isOwn).map(formatEndpoint);
+            return alternativeEndpoints(remote, session.introduction.addresses, isOwn).map(
+              formatEndpoint,
+            );
           },
           peers,
           self,
           connectedPeers: sessions.table.admittedPeers(),
           connectionCount: sessions.table.admittedCount,
           chosen: chosen.choose(peers, nowMs()),
-          standingOf: (peer) => standings.of(peer),
+          peerState: (peer) => standings.stateOf(peer),
         }),
       },
     );
   }
 
   start(nowMs: number): void {
-    this.#modules.chosen.start(nowMs);
+    this.#deps.chosen.start(nowMs);
   }
 
   /** Adds configured peers, or replaces the whole list. Existing connections stay open. */
-  connect(items: readonly ConnectItem[], replace: boolean, nowMs: number): void {
+  connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
     this.dialer.connect(items, replace, nowMs);
     this.saveTargets();
   }
@@ -89,7 +97,7 @@ export class Neighbours {
 
   /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
   remove(peer: PeerName, nowMs: number): boolean {
-    if (this.#modules.topology.peers.has(peer)) return false;
+    if (this.#deps.topology.peers.has(peer)) return false;
     const wasKnown = this.dialer.knows(peer);
     this.#dismiss(peer, 'removed');
     this.dialer.refresh(nowMs);
@@ -102,7 +110,7 @@ export class Neighbours {
    * it has few links or no route to this router.
    */
   needsLink(name: PeerName, uid: bigint): boolean {
-    const { topology, canReach, chosen } = this.#modules;
+    const { topology, canReach, chosen } = this.#deps;
     const entry = topology.peers.get(name);
     // A different UID means that the peer has restarted, so its links in the table are stale.
     if (entry === undefined || entry.uid !== uid || !canReach(name)) return true;
@@ -112,15 +120,15 @@ export class Neighbours {
 
   handleAdmitted(session: AdmittedSession, nowMs: number): void {
     const { outbound, remoteAddr, target = remoteAddr, introduction } = session;
-    this.#modules.chosen.noteLink(this.#modules.topology.peers, nowMs);
+    this.#deps.chosen.noteLink(this.#deps.topology.peers, nowMs);
     if (outbound) this.dialer.handleConnected(target, introduction.name, nowMs);
     else this.dialer.refresh(nowMs);
   }
 
-  handleEnded(session: Session, reason: LeaveReason, nowMs: number): void {
+  handleEnded(session: Session, reason: CloseReason, nowMs: number): void {
     const { remoteAddr, outbound, target = remoteAddr, connection } = session;
     if (isAdmitted(session) && !reason.byUs) {
-      this.#modules.chosen.noteEnded(session.introduction.name, nowMs);
+      this.#deps.chosen.noteEnded(session.introduction.name, nowMs);
     }
     const remoteName = connection.introduction?.name ?? null;
     const peer = remoteName === this.#self ? null : remoteName;
@@ -130,23 +138,23 @@ export class Neighbours {
 
   /** Records that local workloads are exchanging frames with workloads on the peer. */
   noteTraffic(peer: PeerName, nowMs: number): void {
-    if (this.#modules.chosen.noteTraffic(peer, nowMs)) this.dialer.refresh(nowMs);
+    if (this.#deps.chosen.noteTraffic(peer, nowMs)) this.dialer.refresh(nowMs);
   }
 
   /** Handles a peer that has left the topology. */
   handleGone(peer: PeerName, nowMs: number): void {
-    this.#modules.chosen.forget(peer);
+    this.#deps.chosen.forget(peer);
     // Start dialling the peer if it is a former neighbour.
     this.dialer.refreshSoon(nowMs);
   }
 
   nextTimeout(): Timeout | null {
-    return earliest(this.dialer.nextTimeout(), this.#modules.chosen.nextTimeout());
+    return earliestTimeout(this.dialer.nextTimeout(), this.#deps.chosen.nextTimeout());
   }
 
   /** Closes connections that neither end needs, if a review is due. */
   review(nowMs: number): void {
-    const { chosen, sessions, topology, count } = this.#modules;
+    const { chosen, sessions, topology, count } = this.#deps;
     if (nowMs < (chosen.nextTimeout()?.atMs ?? Infinity)) return;
     const eagerOf = (peer: PeerName): number =>
       sessions.table.byPeer(peer)?.introduction.eager ?? Number.POSITIVE_INFINITY;
@@ -162,9 +170,9 @@ export class Neighbours {
 
   saveTargets(): void {
     this.#savedTargets = this.#targetsKey();
-    this.#modules.onTargets({
+    this.#deps.onTargets({
       type: 'targets-changed',
-      texts: this.dialer.directTexts(),
+      texts: this.dialer.configuredTargets(),
       neighbours: this.dialer.knownPeers(),
     });
   }
@@ -179,10 +187,10 @@ export class Neighbours {
   /** Returns a fingerprint of the known neighbours and configured peers, for detecting changes. */
   #targetsKey(): string {
     const neighbours = this.dialer.knownPeers().map(({ name, address }) => `${name} ${address}`);
-    return [...neighbours.sort(), ...this.dialer.directTexts()].join();
+    return [...neighbours.sort(), ...this.dialer.configuredTargets()].join();
   }
 
-  #dismiss(peer: PeerName, what: Dismissal): void {
-    if (!this.#modules.topology.peers.has(peer)) this.#modules.standings.dismiss(peer, what);
+  #dismiss(peer: PeerName, what: PeerDepartureKind): void {
+    if (!this.#deps.topology.peers.has(peer)) this.#deps.peerStates.dismiss(peer, what);
   }
 }

@@ -79,7 +79,7 @@ export interface OverlayChoice {
  * Path MTU discovery, the busiest legitimate use, needs about ten per second. The limit stops a
  * peer from filling the data plane thread's queue.
  */
-export const CONTROL_BURST = 256;
+export const OVERLAY_CONTROL_BURST = 256;
 const CONTROL_INTERVAL_MS = 10;
 /** Maximum size of an overlay control message. The longest valid message is 66 bytes. */
 export const MAX_CONTROL_BYTES = 1024;
@@ -151,9 +151,9 @@ export class OverlaySwitch {
    * Subscribes to the overlays' events. `onPending` is called whenever `pollAction` may have new
    * results.
    */
-  constructor(modules: { readonly overlays: readonly Overlay[]; readonly onPending: () => void }) {
-    this.#overlays = modules.overlays;
-    this.#onPending = modules.onPending;
+  constructor(deps: { readonly overlays: readonly Overlay[]; readonly onPending: () => void }) {
+    this.#overlays = deps.overlays;
+    this.#onPending = deps.onPending;
     for (const overlay of this.#overlays) {
       overlay.onEvent = (event) => {
         this.#handleEvent(overlay, event);
@@ -196,7 +196,10 @@ export class OverlaySwitch {
       connId,
       candidates,
       oldStyle: theirs === null,
-      controlBudget: new TokenBucket({ capacity: CONTROL_BURST, refillMs: CONTROL_INTERVAL_MS }, 0),
+      controlBudget: new TokenBucket(
+        { capacity: OVERLAY_CONTROL_BURST, refillMs: CONTROL_INTERVAL_MS },
+        0,
+      ),
       hasKey: peering.sessionKey !== null,
       newEpoch: null,
       established: false,

@@ -37,7 +37,7 @@ export interface OverlayPeering {
    */
   readonly remotePort: number | null;
   /** The peer's alternative IPv4 and IPv6 endpoints, which are all probed until one responds. */
-  readonly others?: readonly Endpoint[];
+  readonly alternativeEndpoints?: readonly Endpoint[];
   /** Whether this is a hole-punched link, which has no TCP connection. */
   readonly isDirect?: boolean;
   /** The cipher that both ends agreed on. */
@@ -46,7 +46,7 @@ export interface OverlayPeering {
    * Whether the peer is a v3 peer that accepts frames with partial transport checksums. Defaults to
    * false. Always true for ciphers that Weave Net 2 does not support.
    */
-  readonly openChecksums?: boolean;
+  readonly partialChecksums?: boolean;
   /**
    * Whether datagrams must only go to `remoteIp`, even if heartbeats arrive from elsewhere. This is
    * set when encryption is off because the peer is in a trusted subnet. Defaults to false.

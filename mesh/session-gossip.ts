@@ -4,17 +4,17 @@ import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { RateLimitedLog } from '../core/rate-limited-log.js';
 import { excerpt } from '../core/text.js';
 import {
+  CONTROL_TAG,
   decodeGossip,
   encodeGossip,
   GOSSIP_TAGS,
   type GossipMessage,
-  TAG,
 } from './control-message.js';
 import { DIGESTS_CHANNEL } from './gossip/digests.js';
 import type { Gossip } from './gossip/gossip.js';
-import type { AnyChannel, GossipSender } from './gossip-channel.js';
+import type { GossipSender, PartialGossipChannel } from './gossip-channel.js';
 import type { MeshCounters } from './mesh-counters.js';
-import { leaveForError } from './peer/leave-reasons.js';
+import { closeReasonFromError } from './peer/close-reasons.js';
 import type { Session } from './peer/session-table.js';
 import type { Sessions } from './sessions.js';
 import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
@@ -24,7 +24,7 @@ import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
  */
 const UNRELAYED_CHANNELS: ReadonlySet<string> = new Set([TOPOLOGY_CHANNEL, DIGESTS_CHANNEL]);
 
-export interface SessionGossipModules {
+export interface SessionGossipDeps {
   readonly self: PeerName;
   readonly gossip: Gossip;
   readonly sessions: Sessions;
@@ -35,18 +35,18 @@ export interface SessionGossipModules {
 }
 
 export class SessionGossip {
-  readonly #modules: SessionGossipModules;
+  readonly #deps: SessionGossipDeps;
 
-  constructor(modules: SessionGossipModules) {
-    this.#modules = modules;
+  constructor(deps: SessionGossipDeps) {
+    this.#deps = deps;
   }
 
   /**
    * Registers a channel that may send at any time. The returned sender wakes the runner after each
    * message.
    */
-  register(channel: AnyChannel): GossipSender {
-    const { gossip, onPending } = this.#modules;
+  register(channel: PartialGossipChannel): GossipSender {
+    const { gossip, onPending } = this.#deps;
     const sender = gossip.register(channel);
     return {
       unicast: (destination, payload) => {
@@ -71,7 +71,7 @@ export class SessionGossip {
       const message = decodeGossip(tag, payload);
       // Plain gossip always comes from the neighbour itself, so ignore the source that it claims.
       const source = (message.kind === 'gossip' && session.introduction?.name) || message.source;
-      this.#modules.gossip.handleMessage(connId, { ...message, source }, nowMs);
+      this.#deps.gossip.handleMessage(connId, { ...message, source }, nowMs);
     } catch (error) {
       this.handleInvalid(connId, null, error, nowMs);
     }
@@ -89,7 +89,7 @@ export class SessionGossip {
     nowMs: number,
   ): void {
     if (!(error instanceof DecodeError || error instanceof ProtocolError)) throw error;
-    const { sessions, counters, log } = this.#modules;
+    const { sessions, counters, log } = this.#deps;
     const session = sessions.table.get(connId);
     if (session === undefined) return;
     counters.add('gossip-failed');
@@ -97,7 +97,7 @@ export class SessionGossip {
       message === null ||
       (message.kind === 'gossip' && UNRELAYED_CHANNELS.has(message.channel))
     ) {
-      sessions.close(session, leaveForError(error), nowMs);
+      sessions.close(session, closeReasonFromError(error), nowMs);
       return;
     }
     // Keep the session open. Routers relay channels that they cannot validate, so otherwise any
@@ -114,16 +114,16 @@ export class SessionGossip {
    * shutdown.
    */
   sendAtOnce(channel: string, payload: Uint8Array, nowMs: number): void {
-    const { sessions, self: source } = this.#modules;
+    const { sessions, self: source } = this.#deps;
     const message = encodeGossip({ channel, source, payload });
     for (const session of [...sessions.table.admitted()]) {
-      sessions.send(session, TAG.gossip, message, nowMs);
+      sessions.send(session, CONTROL_TAG.gossip, message, nowMs);
     }
   }
 
   /** Sends one queued message. Returns false if nothing is queued for a writable socket. */
   sendNext(nowMs: number): boolean {
-    const { gossip, sessions } = this.#modules;
+    const { gossip, sessions } = this.#deps;
     for (const connId of gossip.pendingConnections()) {
       const session = sessions.table.get(connId);
       if (session === undefined || session.blocked) continue;

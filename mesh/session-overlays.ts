@@ -11,14 +11,14 @@ import { parseEndpoint } from '../core/ip.js';
 import type { MeshOptions } from './mesh-types.js';
 import type { DataCipher } from './overlay.js';
 import type { OverlaySwitch, OverlaySwitchAction, PeerEvent } from './overlay-switch.js';
-import { besides } from './pair/candidates.js';
-import { leaveLater } from './peer/leave-reasons.js';
+import { alternativeEndpoints } from './pair/candidates.js';
+import { localCloseReason } from './peer/close-reasons.js';
 import { announceCiphers } from './peer/negotiate-cipher.js';
 import { type AdmittedSession, isAdmitted } from './peer/session-table.js';
 import type { Sessions } from './sessions.js';
 import type { Topology } from './topology/topology.js';
 
-export interface SessionOverlaysModules {
+export interface SessionOverlaysDeps {
   readonly overlays: OverlaySwitch;
   readonly sessions: Sessions;
   readonly topology: Topology;
@@ -29,8 +29,8 @@ export interface SessionOverlaysModules {
 }
 
 export class SessionOverlays {
-  readonly #options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOwn'>;
-  readonly #modules: SessionOverlaysModules;
+  readonly #options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress'>;
+  readonly #deps: SessionOverlaysDeps;
   /**
    * Working overlays whose links are held back by `dataHold`, by connection ID. BOUNDED by the
    * number of sessions.
@@ -38,23 +38,23 @@ export class SessionOverlays {
   readonly #withheld = new Map<number, string>();
 
   constructor(
-    options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOwn'>,
-    modules: SessionOverlaysModules,
+    options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress'>,
+    deps: SessionOverlaysDeps,
   ) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** Why working links are being held back, or null if none are. */
   get dataHold(): string | null {
-    return this.#withheld.size === 0 ? null : this.#modules.dataHold();
+    return this.#withheld.size === 0 ? null : this.#deps.dataHold();
   }
 
   open(session: AdmittedSession, cipher: DataCipher): void {
     const { connId, outbound, introduction } = session;
     const [local, remote] = [session.localAddr, session.remoteAddr].map(parseEndpoint);
-    const { overlays } = this.#modules;
-    const { isOwn = () => false } = this.#options;
+    const { overlays } = this.#deps;
+    const { isOverlayAddress: isOwn = () => false } = this.#options;
     const isPinned = cipher === 'none' && introduction.sessionKey !== null;
     const hasOthers = remote !== undefined && remote !== null && !isPinned;
     overlays.prepare(
@@ -68,10 +68,12 @@ export class SessionOverlays {
         remoteIp: remote?.ip ?? '',
         remotePort: outbound ? (remote?.port ?? null) : null,
         cipher,
-        openChecksums:
+        partialChecksums:
           introduction.ciphers !== null && announceCiphers(this.#options.ciphers) !== null,
         isPinned,
-        others: hasOthers ? besides(remote.ip, introduction.addresses, isOwn) : [],
+        alternativeEndpoints: hasOthers
+          ? alternativeEndpoints(remote.ip, introduction.addresses, isOwn)
+          : [],
         sessionKey: cipher === 'none' ? null : introduction.sessionKey,
       },
       introduction.overlays,
@@ -80,18 +82,18 @@ export class SessionOverlays {
   }
 
   close(connId: number): void {
-    this.#modules.overlays.stop(connId);
+    this.#deps.overlays.stop(connId);
     this.#withheld.delete(connId);
   }
 
   handle(action: Exclude<OverlaySwitchAction, PeerEvent>, nowMs: number): void {
-    const { sessions, topology, dataHold } = this.#modules;
+    const { sessions, topology, dataHold } = this.#deps;
     const session = sessions.table.get(action.connId);
     if (session === undefined || !isAdmitted(session)) return;
     switch (action.type) {
       case 'seen':
-        session.seenAs = action.endpoint;
-        this.#modules.onSeen(nowMs);
+        session.observedEndpoint = action.endpoint;
+        this.#deps.onSeen(nowMs);
         break;
       case 'send':
         sessions.send(session, action.tag, action.payload, nowMs);
@@ -112,22 +114,22 @@ export class SessionOverlays {
         sessions.handleKeyReady(session, action.epoch, nowMs);
         break;
       case 'exhausted':
-        sessions.close(session, leaveLater(action.code, action.reason), nowMs);
+        sessions.close(session, localCloseReason(action.code, action.reason), nowMs);
     }
   }
 
   /** Establishes the held links if `dataHold` has been lifted. */
   settle(nowMs: number): void {
-    if (this.#withheld.size === 0 || this.#modules.dataHold() !== null) return;
+    if (this.#withheld.size === 0 || this.#deps.dataHold() !== null) return;
     for (const [connId, overlay] of this.#withheld) {
-      const session = this.#modules.sessions.table.get(connId);
+      const session = this.#deps.sessions.table.get(connId);
       if (session !== undefined && isAdmitted(session)) this.#establish(session, overlay, nowMs);
     }
     this.#withheld.clear();
   }
 
   #establish(session: AdmittedSession, overlay: string, nowMs: number): void {
-    this.#modules.sessions.handleEstablished(session, overlay, nowMs);
-    this.#modules.topology.linkEstablished(session.introduction.name, true, nowMs);
+    this.#deps.sessions.handleEstablished(session, overlay, nowMs);
+    this.#deps.topology.linkEstablished(session.introduction.name, true, nowMs);
   }
 }

@@ -9,28 +9,28 @@
  *                                                └> refused ───────────────────────────> onEnded
  */
 import { toHex, wipe } from '../core/bytes.js';
-import { earliest, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type Timeout } from '../core/clock.js';
 import { DecodeError } from '../core/errors.js';
-import { ipOf } from '../core/ip.js';
+import { endpointIp } from '../core/ip.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
 import type { Random } from '../core/random.js';
 import type { RateLimitedLog } from '../core/rate-limited-log.js';
 import { excerpt } from '../core/text.js';
 import { AdmissionControl, type SessionsView } from './admission-control.js';
-import { TAG } from './control-message.js';
+import { CONTROL_TAG } from './control-message.js';
 import { MEMBERS_FEATURE } from './members/members-exchange.js';
 import type { MeshCounters } from './mesh-counters.js';
 import type { MeshAction, MeshOptions, NewSocket } from './mesh-types.js';
 import type { DataCipher } from './overlay.js';
-import { AcceptGate, callerOf } from './peer/accept-gate.js';
+import { AcceptRateLimiter, rateLimitKey } from './peer/accept-gate.js';
 import type { Admission } from './peer/admission.js';
-import { Connection, type Introduction } from './peer/connection.js';
+import { type CloseReason, localCloseReason } from './peer/close-reasons.js';
+import { Connection, type PeerHandshakeInfo } from './peer/connection.js';
 import type { NameClaims } from './peer/duplicate-peer-name.js';
 import { announceAddresses } from './peer/features.js';
-import { type LeaveReason, leaveLater } from './peer/leave-reasons.js';
 import { announceConnections } from './peer/open-connections.js';
-import { RecentRefusals, type Refusal } from './peer/recent-refusals.js';
-import type { KeyAction } from './peer/rekeying.js';
+import { RecentRefusals, type RefusedConnection } from './peer/recent-refusals.js';
+import type { RekeyAction } from './peer/rekeying.js';
 import {
   type AdmittedSession,
   isAdmitted,
@@ -55,19 +55,22 @@ const BENIGN_CODES: ReadonlySet<string> = new Set([
   'guest',
 ]);
 
-const JOIN_CLIENT = leaveLater('guest', 'the client is a new host that is joining the network');
+const JOIN_CLIENT = localCloseReason(
+  'guest',
+  'the client is a new host that is joining the network',
+);
 
-const MACHINE_CLONED = leaveLater(
+const MACHINE_CLONED = localCloseReason(
   'machine-copied',
   'this machine was cloned, restored from a snapshot or suspended; reconnecting with new keys',
 );
 
-const INPUT_MEMORY = leaveLater(
+const INPUT_MEMORY = localCloseReason(
   'input-memory',
   'buffer limit for incomplete messages exceeded; closing the connection with the largest buffer',
 );
 
-export interface SessionsModules {
+export interface SessionsDeps {
   readonly random: Random;
   readonly counters: MeshCounters;
   readonly log: RateLimitedLog;
@@ -88,14 +91,14 @@ export interface SessionsModules {
    * Receives rekey actions (see rekeying.ts). The owner must call `handleKeyReady` after
    * `renew-key`.
    */
-  readonly onKey: (session: Session, action: KeyAction) => void;
+  readonly onKey: (session: Session, action: RekeyAction) => void;
   /**
    * Called when a session ends. `superseded` is true if another session with the same peer has
    * replaced it.
    */
   readonly onEnded: (
     session: Session,
-    reason: LeaveReason,
+    reason: CloseReason,
     superseded: boolean,
     nowMs: number,
   ) => void;
@@ -105,8 +108,8 @@ export class Sessions {
   /** The session table. Other classes may read it but must not modify it. */
   readonly table = new SessionTable();
   readonly #options: MeshOptions;
-  readonly #modules: SessionsModules;
-  readonly #gate = new AcceptGate();
+  readonly #deps: SessionsDeps;
+  readonly #gate = new AcceptRateLimiter();
   readonly #refusals = new RecentRefusals();
   readonly admission: AdmissionControl;
   /** The last close reason for each peer, oldest first. BOUNDED by MAX_REMEMBERED_ENDS. */
@@ -114,16 +117,16 @@ export class Sessions {
   #terminationCount = 0;
   #stopping = false;
 
-  constructor(options: MeshOptions, modules: SessionsModules) {
+  constructor(options: MeshOptions, deps: SessionsDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     this.admission = new AdmissionControl(options, {
-      ...modules,
+      ...deps,
       table: this.table,
       onAdmit: (...decision) => this.#admit(...decision),
       close: (session, reason, nowMs) => this.close(session, reason, nowMs),
       drain: (session, nowMs) => this.#drain(session, nowMs),
-      doubt: (existing, nowMs) => this.#probe(existing, nowMs),
+      probe: (existing, nowMs) => this.#probe(existing, nowMs),
     });
   }
 
@@ -138,18 +141,18 @@ export class Sessions {
   }
 
   /** Returns the recently refused inbound connections. */
-  refusals(nowMs: number): readonly Refusal[] {
+  refusals(nowMs: number): readonly RefusedConnection[] {
     return this.#refusals.list(nowMs);
   }
 
   /** Returns warnings about problems that need an administrator's attention. */
   warnings(nowMs: number): readonly string[] {
-    return this.#modules.names.warnings(nowMs);
+    return this.#deps.names.warnings(nowMs);
   }
 
   /** Queues an accepted connection. Its handshake starts when the rate limiter allows. */
   handleAccepted(socket: NewSocket): void {
-    this.#modules.counters.add('connections-accepted');
+    this.#deps.counters.add('connections-accepted');
     const evicted = this.#stopping ? socket : this.#gate.add(socket);
     if (evicted !== null) this.#reject(evicted.connId, 'accept-rate');
   }
@@ -187,14 +190,14 @@ export class Sessions {
   }
 
   /** Releases an inbound connection whose socket has been taken over by the join protocol. */
-  handleGuest(connId: number, nowMs: number): void {
+  handleJoinClient(connId: number, nowMs: number): void {
     this.#gate.remove(connId);
     const session = this.table.get(connId);
     if (session !== undefined) this.close(session, JOIN_CLIENT, nowMs);
   }
 
   /** Starts the session for one queued inbound connection. Returns false if none may start yet. */
-  admitNextCaller(nowMs: number): boolean {
+  startNextInbound(nowMs: number): boolean {
     const next = this.#stopping ? null : this.#gate.take(nowMs);
     if (next === null) return false;
     this.#open(next.caller, false, true, nowMs);
@@ -212,8 +215,8 @@ export class Sessions {
 
   /** Returns the next timeout. `lastInputMs` is the time of the mesh's most recent input. */
   nextTimeout(lastInputMs: number): Timeout | null {
-    const next = earliest(this.#gate.nextTimeout(lastInputMs), this.table.nextTimeout());
-    return earliest(next, this.admission.nextTimeout());
+    const next = earliestTimeout(this.#gate.nextTimeout(lastInputMs), this.table.nextTimeout());
+    return earliestTimeout(next, this.admission.nextTimeout());
   }
 
   /** Sends a message if the session is admitted and still running. */
@@ -232,7 +235,7 @@ export class Sessions {
   handleEstablished(session: AdmittedSession, overlay: string, nowMs: number): void {
     session.established = true;
     session.establishedMs ??= nowMs;
-    this.#modules.names.noteMember();
+    this.#deps.names.noteMember();
     session.lastFault = null;
     this.#lastEnds.delete(session.introduction.name);
     this.#log(session, 'connection established', { overlay }, nowMs);
@@ -249,7 +252,7 @@ export class Sessions {
     const { connId, remoteAddr, introduction } = session;
     const text = 'connection is not carrying data';
     const peer = `${formatPeerName(introduction.name)}(${excerpt(introduction.nickname)})`;
-    this.#modules.log.warn(text, text, { connId, remoteAddr, peer, reason }, nowMs);
+    this.#deps.log.warn(text, text, { connId, remoteAddr, peer, reason }, nowMs);
     // Probe the TCP connection too. If it is dead, redialling may find another path to the host.
     this.#probe(session, nowMs);
   }
@@ -265,7 +268,7 @@ export class Sessions {
     this.#log(session, 'connection switched overlay', { overlay, ...reason }, nowMs);
   }
 
-  close(session: Session, reason: LeaveReason, nowMs: number): void {
+  close(session: Session, reason: CloseReason, nowMs: number): void {
     session.connection.close(reason, nowMs);
     this.#drain(session, nowMs);
   }
@@ -276,15 +279,15 @@ export class Sessions {
    */
   closeLost(lost: ReadonlySet<string>, nowMs: number): void {
     for (const session of [...this.table.all()]) {
-      const ip = ipOf(session.localAddr);
+      const ip = endpointIp(session.localAddr);
       if (ip === null || !lost.has(ip)) continue;
       const text = `this host no longer has the address ${ip}`;
-      this.close(session, leaveLater('local-address-gone', text), nowMs);
+      this.close(session, localCloseReason('local-address-gone', text), nowMs);
     }
   }
 
   /** Probes a session, which is closed if the peer no longer responds. */
-  test(connId: number, nowMs: number): void {
+  probe(connId: number, nowMs: number): void {
     const session = this.table.get(connId);
     if (session !== undefined && isAdmitted(session)) this.#probe(session, nowMs);
   }
@@ -292,7 +295,7 @@ export class Sessions {
   /**
    * Closes all encrypted sessions, because a clone of this VM may have the same keys and nonces.
    */
-  closeCopied(nowMs: number): void {
+  closeAfterClone(nowMs: number): void {
     for (const session of [...this.table.all()]) {
       const isPlain = session.connection.introduction?.sessionKey === null;
       if (!isPlain) this.close(session, MACHINE_CLONED, nowMs);
@@ -302,15 +305,15 @@ export class Sessions {
   /** Ends all sessions. New inbound and outbound connections are rejected afterwards. */
   stop(nowMs: number): void {
     this.#stopping = true;
-    const reason = leaveLater('shutting-down', 'this router is shutting down');
+    const reason = localCloseReason('shutting-down', 'this router is shutting down');
     for (const session of [...this.table.all()]) this.close(session, reason, nowMs);
   }
 
   #open(socket: NewSocket, outbound: boolean, mayBeUnknown: boolean, nowMs: number): void {
-    const { random, view } = this.#modules;
+    const { random, view } = this.#deps;
     const { name, minVersion, maxVersion, members } = this.#options;
     const { trustedSubnets, ciphers, extraFeatures } = this.#options;
-    const { uid, seniorityMs } = this.#modules.names.own(nowMs);
+    const { uid, seniorityMs } = this.#deps.names.own(nowMs);
     const trustsRemote = isTrustedAddress(trustedSubnets, socket.remoteAddr);
     const membersDigest = members === null || maxVersion < 3 ? '' : toHex(members.digest());
     const connection = new Connection(
@@ -318,7 +321,7 @@ export class Sessions {
         ...socket,
         outbound,
         identity: { name, nickname: view.nickname(), uid, shortId: view.shortId() },
-        doorkeeper: members,
+        credentials: members,
         minVersion,
         maxVersion,
         trustsRemote,
@@ -326,7 +329,7 @@ export class Sessions {
         ciphers,
         extraFeatures: {
           ...extraFeatures,
-          ...(maxVersion === 3 ? this.#modules.names.introduce(nowMs) : {}),
+          ...(maxVersion === 3 ? this.#deps.names.introduce(nowMs) : {}),
           ...(membersDigest === '' ? {} : { [MEMBERS_FEATURE]: membersDigest }),
           ...announceAddresses(socket.ownAddresses ?? [], this.#options.port),
         },
@@ -348,17 +351,17 @@ export class Sessions {
       established: false,
       establishedMs: null,
       lastFault: null,
-      seenAs: null,
+      observedEndpoint: null,
       blocked: false,
       heldBytes: 0,
       ownSeniorityMs: maxVersion === 3 ? seniorityMs : null,
     };
     this.table.add(session);
-    const excess = this.table.excessCaller();
+    const excess = this.table.excessInboundSession();
     if (excess !== null) {
       this.close(
         excess,
-        leaveLater('too-many-callers', 'too many concurrent inbound handshakes'),
+        localCloseReason('too-many-callers', 'too many concurrent inbound handshakes'),
         nowMs,
       );
     }
@@ -374,7 +377,7 @@ export class Sessions {
 
   /** Performs a session's pending actions. Must be called after every input to the session. */
   #drain(session: Session, nowMs: number): void {
-    const { counters, onAction, onMessage, onKey } = this.#modules;
+    const { counters, onAction, onMessage, onKey } = this.#deps;
     for (;;) {
       const action = session.connection.pollAction();
       if (action === null) return;
@@ -383,12 +386,13 @@ export class Sessions {
           onAction({ type: 'write', connId: session.connId, bytes: action.bytes });
           break;
         case 'introduced':
-          this.admission.meet(session, action.introduction, nowMs);
+          this.admission.beginAdmission(session, action.introduction, nowMs);
           break;
         case 'message':
           counters.add(`messages-received-tag-${action.tag}`);
-          if (action.tag === TAG.members) this.admission.handleNews(session, action.payload, nowMs);
-          else if (action.tag === TAG.nameTaken)
+          if (action.tag === CONTROL_TAG.members)
+            this.admission.handleMembershipMessage(session, action.payload, nowMs);
+          else if (action.tag === CONTROL_TAG.nameTaken)
             this.#handleRefusal(session, action.payload, nowMs);
           else onMessage(session, action.tag, action.payload, nowMs);
           break;
@@ -408,8 +412,8 @@ export class Sessions {
    */
   #probe(existing: Session | undefined, nowMs: number): void {
     if (existing === undefined || this.table.get(existing.connId) === undefined) return;
-    this.send(existing, TAG.heartbeat, new Uint8Array(0), nowMs);
-    this.#modules.onAction({ type: 'probe', connId: existing.connId });
+    this.send(existing, CONTROL_TAG.heartbeat, new Uint8Array(0), nowMs);
+    this.#deps.onAction({ type: 'probe', connId: existing.connId });
   }
 
   /**
@@ -418,20 +422,20 @@ export class Sessions {
    */
   #admit(
     session: Session,
-    introduction: Introduction,
+    introduction: PeerHandshakeInfo,
     { cipher, replaces }: Admission,
     nowMs: number,
   ): void {
-    const { counters, onAdmitted } = this.#modules;
+    const { counters, onAdmitted } = this.#deps;
     const replaced = this.table.byPeer(introduction.name);
     counters.add('handshakes-ok');
-    if (!session.outbound) this.#gate.welcome(session.remoteAddr, nowMs);
+    if (!session.outbound) this.#gate.refundToken(session.remoteAddr, nowMs);
     const admitted = this.table.admit(session, introduction);
     // The new session is already in the table, so the peer stays in the topology.
     if (replaced !== undefined && replaces !== null) this.close(replaced, replaces, nowMs);
     session.lastFault = this.#lastEnds.get(introduction.name) ?? null;
-    this.#refusals.forget(callerOf(session.remoteAddr));
-    this.admission.welcome(session, introduction, nowMs);
+    this.#refusals.forget(rateLimitKey(session.remoteAddr));
+    this.admission.handleAdmitted(session, introduction, nowMs);
     onAdmitted(admitted, cipher, nowMs);
     session.connection.admit(nowMs);
     const { version, sessionKey } = introduction;
@@ -445,15 +449,15 @@ export class Sessions {
   #handleRefusal(session: Session, payload: Uint8Array, nowMs: number): void {
     if (session.establishedMs !== null) return;
     try {
-      this.#modules.names.handleRefusal(payload, nowMs);
+      this.#deps.names.handleRefusal(payload, nowMs);
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
     }
   }
 
   /** Cleans up after either end closes a session, in the order given in wire-protocol.md 3.13. */
-  #end(session: Session, reason: LeaveReason, nowMs: number): void {
-    const { counters, onAction, onEnded } = this.#modules;
+  #end(session: Session, reason: CloseReason, nowMs: number): void {
+    const { counters, onAction, onEnded } = this.#deps;
     if (!this.table.remove(session)) return;
     this.admission.forget(session);
     const sessionKey = session.connection.introduction?.sessionKey ?? null;
@@ -477,17 +481,17 @@ export class Sessions {
       this.#noteRefusal(session, reason, nowMs);
     }
     onEnded(session, reason, superseded, nowMs);
-    this.admission.noteGone(session, reason, nowMs);
+    this.admission.handleEnded(session, reason, nowMs);
     this.#log(session, 'connection ended', { code: reason.code, reason: reason.text }, nowMs);
   }
 
   /** Closes a socket that has no session. */
   #reject(connId: number, code: string): void {
-    this.#modules.counters.add(`connections-rejected-${code}`);
-    this.#modules.onAction({ type: 'close', connId, code, graceful: false });
+    this.#deps.counters.add(`connections-rejected-${code}`);
+    this.#deps.onAction({ type: 'close', connId, code, graceful: false });
   }
 
-  #rememberEnd(peer: PeerName, { code, text }: LeaveReason): void {
+  #rememberEnd(peer: PeerName, { code, text }: CloseReason): void {
     if (BENIGN_CODES.has(code)) return;
     this.#lastEnds.delete(peer);
     this.#lastEnds.set(peer, { code, text });
@@ -496,14 +500,14 @@ export class Sessions {
     if (oldest !== undefined) this.#lastEnds.delete(oldest);
   }
 
-  #noteRefusal(session: Session, reason: LeaveReason, nowMs: number): void {
+  #noteRefusal(session: Session, reason: CloseReason, nowMs: number): void {
     // Ignore clients that sent nothing, such as health checks and port scanners.
     const hasSentData =
       session.connection.state !== 'idle' && session.connection.counters.bytesIn > 0;
     if (session.outbound || !hasSentData || BENIGN_CODES.has(reason.code)) return;
     const { code, text } = reason;
     const refusal = { address: session.remoteAddr, code, text };
-    this.#refusals.note(callerOf(session.remoteAddr), refusal, nowMs);
+    this.#refusals.note(rateLimitKey(session.remoteAddr), refusal, nowMs);
   }
 
   #log(
@@ -518,6 +522,6 @@ export class Sessions {
         ? {}
         : { peer: `${formatPeerName(introduction.name)}(${excerpt(introduction.nickname)})` };
     const kind = introduction === null ? `${text}: stranger` : text;
-    this.#modules.log.info(kind, text, { connId, remoteAddr, outbound, ...peer, ...fields }, nowMs);
+    this.#deps.log.info(kind, text, { connId, remoteAddr, outbound, ...peer, ...fields }, nowMs);
   }
 }

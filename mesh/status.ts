@@ -5,7 +5,7 @@
  */
 import type { PeerName } from '../core/peer-name.js';
 import type { OverlayAttributes } from './overlay.js';
-import type { DirectFault } from './pair/direct-links-through-nat.js';
+import type { HolePunchFailure } from './pair/direct-links-through-nat.js';
 
 export interface PeerConnectionStatus {
   readonly peer: PeerName;
@@ -30,7 +30,7 @@ export interface PeerStatus {
  * The state of a connection. `waiting` only occurs before the first attempt. `stopped` means that
  * the peer is absent because it shut down cleanly or left.
  */
-export type ConnectionState =
+export type ConnectionStatusState =
   | 'stopped'
   | 'established'
   | 'pending'
@@ -40,7 +40,7 @@ export type ConnectionState =
   | 'waiting';
 
 export interface ConnectionStatus {
-  readonly state: ConnectionState;
+  readonly state: ConnectionStatusState;
   readonly address: string;
   readonly outbound: boolean;
   /**
@@ -68,7 +68,7 @@ export interface ConnectionStatus {
    * Whether the peer runs Weave Net 2. The protocol version does not show this, because v3 peers
    * also use protocol 2 without a password.
    */
-  readonly isOriginal: boolean;
+  readonly isLegacy: boolean;
 }
 
 export interface RouteStatus {
@@ -87,7 +87,10 @@ export interface MeshStatus {
   readonly connections: readonly ConnectionStatus[];
   readonly routes: RouteStatus;
   /** Relayed peers for which hole punching failed, with the likely cause. */
-  readonly detours: readonly { readonly peer: PeerName; readonly fault: DirectFault }[];
+  readonly holePunchFailures: readonly {
+    readonly peer: PeerName;
+    readonly fault: HolePunchFailure;
+  }[];
   /** The number of admitted sessions that have ended since startup. */
   readonly terminationCount: number;
   /** The configured peers, as the user entered them. */

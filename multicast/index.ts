@@ -3,10 +3,10 @@
  * listeners for it.
  */
 import type { Feature } from '../api/feature.js';
-import type { ReportPorts } from '../api/report.js';
+import type { ReportPortSecurity } from '../api/report.js';
+import { cacheResult } from '../core/cache-result.js';
 import type { PeerName } from '../core/peer-name.js';
-import { reused } from '../core/reuse-result.js';
-import { printable } from '../core/text.js';
+import { escapeUnprintable } from '../core/text.js';
 import type { DataPlaneStatus } from '../fastdp/status.js';
 import { multicastMetrics } from './metrics.js';
 import { MulticastService, type MulticastServiceDeps } from './multicast-service.js';
@@ -33,7 +33,7 @@ export interface MulticastDeps extends MulticastServiceDeps {
   readonly dataPlaneStatus: () => Promise<Pick<DataPlaneStatus, 'streams'> | null>;
   readonly listWorkloads: () => Promise<readonly LocalWorkload[]>;
   /** Returns the drop counters of the bridge ports. */
-  readonly ports: () => ReportPorts;
+  readonly ports: () => ReportPortSecurity;
 }
 
 export interface Multicast extends Feature, Pick<MulticastService, 'needEverything'> {}
@@ -47,9 +47,9 @@ export function createMulticast(localPeer: PeerName, deps: MulticastDeps): Multi
       mac,
       portName,
     }));
-  const workloadNames = reused(nameWorkloads, NAMES_VALID_MS, deps.env.clock);
+  const workloadNames = cacheResult(nameWorkloads, NAMES_VALID_MS, deps.env.clock);
   const nicknameOf = (peer: PeerName): string =>
-    printable(deps.mesh.topology.peers.get(peer)?.nickname ?? '');
+    escapeUnprintable(deps.mesh.topology.peers.get(peer)?.nickname ?? '');
   return {
     report: async () => {
       const streams = (await deps.dataPlaneStatus())?.streams ?? [];

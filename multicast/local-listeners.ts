@@ -9,15 +9,15 @@
  * The host must receive every group while the table may be incomplete: after startup, after an
  * overflow, or while a workload is a multicast router.
  */
-import { earliest, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type Timeout } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import {
-  familyOf,
-  type Group,
   type GroupMessage,
-  type GroupQuestion,
+  type GroupQuery,
   type GroupReport,
+  groupFamily,
   type IpFamily,
+  type MulticastGroup,
 } from '../core/multicast-group.js';
 import { TokenBucket } from '../core/rate-limit.js';
 
@@ -66,12 +66,12 @@ interface Membership {
 
 export class LocalListeners {
   /** Membership by group. BOUNDED by MAX_GROUPS and MAX_LISTENERS. */
-  readonly #groups = new Map<Group, Membership>();
+  readonly #groups = new Map<MulticastGroup, Membership>();
   #listenerCount = 0;
   /** When each local multicast router or querier was last seen. BOUNDED by MAX_ROUTERS. */
   readonly #routers = new Map<Mac, number>();
   /** Queries to send, which the caller drains after each input. BOUNDED by QUERY_LIMIT. */
-  readonly #queries: GroupQuestion[] = [];
+  readonly #queries: GroupQuery[] = [];
   readonly #queryLimit: TokenBucket;
   #incompleteReason: string | null = null;
   /** Number of startup queries sent since the table was reset. */
@@ -88,15 +88,15 @@ export class LocalListeners {
    * The reason this host must receive every group, as a clause for status output, or null if
    * `groups` is complete.
    */
-  get gap(): string | null {
+  get incompleteReason(): string | null {
     return this.hasRouter ? 'it has a multicast router' : this.#incompleteReason;
   }
 
-  get groups(): Iterable<Group> {
+  get groups(): Iterable<MulticastGroup> {
     return this.#groups.keys();
   }
 
-  listenersOf(group: Group): readonly Mac[] {
+  listenersOf(group: MulticastGroup): readonly Mac[] {
     return [...(this.#groups.get(group)?.listeners.keys() ?? [])];
   }
 
@@ -123,7 +123,7 @@ export class LocalListeners {
             to: message.mac,
             responseMs: LAST_MEMBER_RESPONSE_MS,
           };
-          if (!this.#queueQuery(query, nowMs)) this.askAll(nowMs);
+          if (!this.#queueQuery(query, nowMs)) this.scheduleGeneralQuery(nowMs);
         }
         return;
       case 'missed':
@@ -132,12 +132,12 @@ export class LocalListeners {
   }
 
   /** Schedules a general query within one second, instead of at the next regular interval. */
-  askAll(nowMs: number): void {
+  scheduleGeneralQuery(nowMs: number): void {
     if (this.#incompleteReason === null)
       this.#queryAtMs = Math.min(this.#queryAtMs, nowMs + LAST_MEMBER_INTERVAL_MS);
   }
 
-  pollQuestion(): GroupQuestion | null {
+  pollQuery(): GroupQuery | null {
     return this.#queries.shift() ?? null;
   }
 
@@ -152,7 +152,7 @@ export class LocalListeners {
   }
 
   nextTimeout(): Timeout {
-    let next = earliest(
+    let next = earliestTimeout(
       { atMs: this.#queryAtMs, reason: 'general-query' },
       { atMs: this.#sweepAtMs, reason: 'listener-expiry' },
     ) as Timeout;
@@ -199,10 +199,14 @@ export class LocalListeners {
     if (membership.listeners.size === 0) membership.search = { asked: 0, nextMs: nowMs };
   }
 
-  #queryLastMember(group: Group, search: { asked: number; nextMs: number }, nowMs: number): void {
+  #queryLastMember(
+    group: MulticastGroup,
+    search: { asked: number; nextMs: number },
+    nowMs: number,
+  ): void {
     if (search.asked < LAST_MEMBER_QUERIES) {
       const query = { group, to: null, responseMs: LAST_MEMBER_RESPONSE_MS };
-      const wasAsked = this.#queueQuery({ ...query, family: familyOf(group) }, nowMs);
+      const wasAsked = this.#queueQuery({ ...query, family: groupFamily(group) }, nowMs);
       if (wasAsked) search.asked++;
       search.nextMs = wasAsked
         ? nowMs + LAST_MEMBER_INTERVAL_MS
@@ -212,7 +216,7 @@ export class LocalListeners {
   }
 
   /** Queues a query. Returns false if the rate limit is exceeded. */
-  #queueQuery(query: GroupQuestion, nowMs: number): boolean {
+  #queueQuery(query: GroupQuery, nowMs: number): boolean {
     const isAllowed = this.#queryLimit.tryTake(nowMs);
     if (isAllowed) this.#queries.push(query);
     return isAllowed;

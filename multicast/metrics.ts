@@ -1,6 +1,6 @@
 /** Prometheus metrics for multicast. */
 import type { Report, ReportMulticast } from '../api/report.js';
-import { counter, gauge, type MetricFamily, type Sample } from '../core/metrics.js';
+import { counter, gauge, type MetricFamily, type MetricSample } from '../core/metrics.js';
 
 export const multicastMetrics: readonly MetricFamily<Report>[] = [
   gauge(
@@ -11,7 +11,7 @@ export const multicastMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_multicast_flooded_hosts',
     'Number of hosts that receive all multicast groups.',
-    (report) => report.WeaveNet?.Multicast?.Everything.length ?? 0,
+    (report) => report.WeaveNet?.Multicast?.FloodedHosts.length ?? 0,
   ),
   counter(
     'weave_multicast_frames_total',
@@ -37,7 +37,7 @@ function groupsOf(report: Report): ReportMulticast['Groups'] {
 }
 
 function perStream(read: (sender: Sender) => number) {
-  return (report: Report): Sample[] =>
+  return (report: Report): MetricSample[] =>
     groupsOf(report).flatMap(({ Group: group, Senders }) =>
       Senders.map((sender) => [{ workload: sender.Workload, group }, read(sender)]),
     );

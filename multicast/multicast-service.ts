@@ -31,7 +31,7 @@ export class MulticastService {
     this.#table = new MulticastTable(
       localPeer,
       {
-        book: mesh.book,
+        records: mesh.records,
         hosts: () => peers.keys(),
         uidOf: (host) => peers.get(host)?.uid ?? null,
       },
@@ -71,13 +71,13 @@ export class MulticastService {
     const { dataPlane } = this.#deps;
     switch (action.type) {
       case 'ask':
-        dataPlane.askGroups(action.question);
+        dataPlane.sendMulticastQuery(action.question);
         return;
       case 'needs':
         dataPlane.setGroups(action.host, action.macs);
         return;
       case 'hear-reports':
-        dataPlane.hearReports(action.isWanted);
+        dataPlane.setReportDelivery(action.isWanted);
     }
   }
 

@@ -7,18 +7,22 @@
  *       <─────── queries ──────────┘                               │
  *   data plane <─────── groups needed by other hosts ──────────────┘
  */
-import { earliest, type Timeout } from '../core/clock.js';
+import { earliestTimeout, type Timeout } from '../core/clock.js';
 import type { Mac } from '../core/mac.js';
 import {
   formatGroup,
-  type Group,
   type GroupMessage,
-  type GroupQuestion,
+  type GroupQuery,
   groupMac,
+  type MulticastGroup,
 } from '../core/multicast-group.js';
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
-import { HostNeeds, type HostNeedsDeps, type Needs } from './host-needs.js';
+import {
+  type GroupSubscription,
+  GroupSubscriptions,
+  type GroupSubscriptionsDeps,
+} from './group-subscriptions.js';
 import { LocalListeners } from './local-listeners.js';
 
 /**
@@ -32,7 +36,7 @@ const PUBLISH_LIMIT = { capacity: 20, refillMs: 1_000 };
 const BACKOFF_MS = 60_000;
 
 export type MulticastAction =
-  | { readonly type: 'ask'; readonly question: GroupQuestion }
+  | { readonly type: 'ask'; readonly question: GroupQuery }
   /**
    * Sets the MAC addresses of the groups that a remote host needs. `macs` is null for all groups.
    */
@@ -57,7 +61,7 @@ export interface GroupStatus {
   }[];
 }
 
-export interface MulticastTableDeps extends HostNeedsDeps {
+export interface MulticastTableDeps extends GroupSubscriptionsDeps {
   /** Returns all hosts in the topology, including this host. */
   readonly hosts: () => Iterable<PeerName>;
 }
@@ -68,7 +72,7 @@ export class MulticastTable {
   readonly #localPeer: PeerName;
   readonly #deps: MulticastTableDeps;
   readonly #local: LocalListeners;
-  readonly #needs: HostNeeds;
+  readonly #needs: GroupSubscriptions;
   /** Reasons for receiving every group, by component. BOUNDED by the number of components. */
   readonly #reasons = new Map<string, string>();
   readonly #budget: TokenBucket;
@@ -81,14 +85,14 @@ export class MulticastTable {
    * Whether remote reports are delivered to local workloads. The initial value matches the data
    * plane's default.
    */
-  #hearsReports = true;
+  #deliversReports = true;
 
   constructor(localPeer: PeerName, deps: MulticastTableDeps, nowMs: number) {
     this.#localPeer = localPeer;
     this.#deps = deps;
     this.#local = new LocalListeners(nowMs);
     this.#budget = new TokenBucket(PUBLISH_LIMIT, nowMs);
-    this.#needs = new HostNeeds(deps);
+    this.#needs = new GroupSubscriptions(deps);
     this.#needs.onNeeds = (host, needs) => {
       const macs = needs === null || typeof needs === 'string' ? null : [...needs].map(groupMac);
       this.onAction({ type: 'needs', host, macs });
@@ -127,11 +131,11 @@ export class MulticastTable {
   nextTimeout(): Timeout {
     const publish =
       this.#publishAtMs === null ? null : { atMs: this.#publishAtMs, reason: 'publish-groups' };
-    return earliest(this.#local.nextTimeout(), publish) as Timeout;
+    return earliestTimeout(this.#local.nextTimeout(), publish) as Timeout;
   }
 
   status(): MulticastStatus {
-    const groups = new Map<Group, { host: PeerName; workloads: readonly Mac[] }[]>();
+    const groups = new Map<MulticastGroup, { host: PeerName; workloads: readonly Mac[] }[]>();
     const everything: { host: PeerName; reason: string }[] = [];
     for (const host of this.#deps.hosts()) {
       const isLocal = host === this.#localPeer;
@@ -152,8 +156,8 @@ export class MulticastTable {
     };
   }
 
-  get #ownNeeds(): Needs {
-    const [reason = this.#local.gap] = this.#reasons.values();
+  get #ownNeeds(): GroupSubscription {
+    const [reason = this.#local.incompleteReason] = this.#reasons.values();
     return reason ?? new Set(this.#local.groups);
   }
 
@@ -164,13 +168,13 @@ export class MulticastTable {
   /** Emits pending queries and schedules publishing after local membership may have changed. */
   #handleLocal(nowMs: number): void {
     this.#schedulePublish(nowMs);
-    let question = this.#local.pollQuestion();
-    for (; question !== null; question = this.#local.pollQuestion()) {
+    let question = this.#local.pollQuery();
+    for (; question !== null; question = this.#local.pollQuery()) {
       this.onAction({ type: 'ask', question });
     }
     const isWanted = this.#local.hasRouter;
-    if (isWanted === this.#hearsReports) return;
-    this.#hearsReports = isWanted;
+    if (isWanted === this.#deliversReports) return;
+    this.#deliversReports = isWanted;
     this.onAction({ type: 'hear-reports', isWanted });
   }
 
@@ -201,7 +205,7 @@ export class MulticastTable {
 const NO_RECORD_REASON = 'it has just started or is running Weave Net 2';
 
 /** Returns true if the published groups include every group in `needs`. */
-function covers(published: Needs, needs: Needs): boolean {
+function covers(published: GroupSubscription, needs: GroupSubscription): boolean {
   if (typeof published === 'string') return true;
   return typeof needs !== 'string' && [...needs].every((group) => published.has(group));
 }

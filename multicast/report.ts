@@ -1,9 +1,9 @@
 /** Builds the multicast section of the status report. */
-import type { ReportMulticast, ReportPorts } from '../api/report.js';
+import type { ReportMulticast, ReportPortSecurity } from '../api/report.js';
 import { formatMac, type Mac } from '../core/mac.js';
 import { formatPeerName, type PeerName } from '../core/peer-name.js';
-import { printable } from '../core/text.js';
-import type { GroupStream } from '../fastdp/status.js';
+import { escapeUnprintable } from '../core/text.js';
+import type { MulticastStreamStats } from '../fastdp/status.js';
 import type { MulticastStatus } from './multicast-table.js';
 
 export interface MulticastReportInput {
@@ -22,12 +22,13 @@ type Group = ReportMulticast['Groups'][number];
 
 export function reportMulticast(
   { status, workloads }: MulticastReportInput,
-  streams: readonly GroupStream[],
-  ports: ReportPorts | null,
+  streams: readonly MulticastStreamStats[],
+  ports: ReportPortSecurity | null,
   nicknameOf: (peer: PeerName) => string,
 ): ReportMulticast {
   const known = new Map(workloads.map((one) => [one.mac, one]));
-  const nameOf = (mac: Mac): string => printable(known.get(formatMac(mac))?.name ?? formatMac(mac));
+  const nameOf = (mac: Mac): string =>
+    escapeUnprintable(known.get(formatMac(mac))?.name ?? formatMac(mac));
   const host = (peer: PeerName) => ({
     Peer: formatPeerName(peer),
     NickName: nicknameOf(peer),
@@ -59,7 +60,7 @@ export function reportMulticast(
       Frames: stream.frames,
       Bytes: stream.bytes,
       Copies: stream.copies,
-      UnaskedCopies: stream.unaskedCopies,
+      FloodedCopies: stream.unaskedCopies,
       DroppedCopies: stream.droppedCopies,
       DroppedFrames: dropped.get(known.get(formatMac(mac))?.portName ?? '') ?? 0,
     };
@@ -67,9 +68,9 @@ export function reportMulticast(
   }
   return {
     Groups: [...groups.values()],
-    Everything: status.everything.map(({ host: peer, reason }) => ({
+    FloodedHosts: status.everything.map(({ host: peer, reason }) => ({
       ...host(peer),
-      Reason: printable(reason),
+      Reason: escapeUnprintable(reason),
     })),
   };
 }
@@ -83,7 +84,7 @@ export function multicastRows(multicast: ReportMulticast | undefined): {
   readonly from: readonly string[];
   readonly to: readonly string[];
 }[] {
-  const { Groups: groups = [], Everything: everything = [] } = multicast ?? {};
+  const { Groups: groups = [], FloodedHosts: everything = [] } = multicast ?? {};
   const hostOf = ({ Peer, NickName }: { readonly Peer: string; readonly NickName: string }) =>
     NickName || Peer;
   const isInUse = ({ Senders, Listeners }: Group): boolean =>

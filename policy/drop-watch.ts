@@ -39,7 +39,7 @@ export class DropWatch {
    * Reads the queued packets. Call this at least once a second, in the network namespace that holds
    * the rules.
    */
-  take(): void {
+  poll(): void {
     this.#packets ??= this.#open();
     for (let count = 0; count < MAX_DATAGRAMS; count++) {
       try {

@@ -8,7 +8,7 @@ import { errorText } from '../core/errors.js';
 import type { Ip } from '../core/ip.js';
 import { Conntrack } from '../sys/netlink/conntrack.js';
 
-export class InheritedConnections {
+export class ConntrackFlusher {
   readonly #env: Env;
   #conntrack: Conntrack | null = null;
 
@@ -20,11 +20,11 @@ export class InheritedConnections {
    * Deletes the conntrack entries for the given addresses, which must have no legitimate
    * connections yet.
    */
-  end(addresses: ReadonlySet<Ip>): void {
+  flush(addresses: ReadonlySet<Ip>): void {
     let problem: string | null = null;
     try {
       this.#conntrack ??= new Conntrack();
-      const count = this.#conntrack.forget(addresses);
+      const count = this.#conntrack.deleteEntries(addresses);
       if (count > 0) {
         this.#env.log.info('flushed stale conntrack entries for reused addresses', { count });
       }

@@ -9,15 +9,15 @@ import { errorText } from '../core/errors.js';
 import { Health } from '../core/health.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { silentLogger as log } from '../core/log.js';
-import { createHostModules, leftoversOn, listLeftovers, removeLeftovers } from '../host/index.js';
+import { createHostDeps, hostLeftovers, listLeftovers, removeLeftovers } from '../host/index.js';
 import { systemRandom } from '../sys/random.js';
 import { createContainerEngines } from '../workloads/index.js';
 
 const health = new Health({ clock: systemClock, log });
 const scheduler = new Scheduler(health);
 const env = { clock: systemClock, random: systemRandom, log, health, scheduler };
-const modules = createHostModules({ engines: createContainerEngines([]) }, env);
-const leftovers = leftoversOn(DEFAULT_BRIDGE_NAME, modules);
+const deps = createHostDeps({ engines: createContainerEngines([]) }, env);
+const leftovers = hostLeftovers(DEFAULT_BRIDGE_NAME, deps);
 const isRemoval = process.argv.includes('--remove');
 try {
   const lines = isRemoval ? await removeLeftovers(leftovers) : listLeftovers(leftovers);

@@ -25,18 +25,18 @@ import { formatPeerName } from '../core/peer-name.js';
 import {
   createDashboard,
   type Dashboard,
-  type RoundTrips,
+  type RoundTripExchange,
   subscribeToRoundTrips,
 } from '../dashboard/index.js';
 import {
   createDocker,
-  type Docker,
+  type DockerFeature,
   type ManagedPluginSocket,
   openManagedPluginSocket,
   preloadDocker,
 } from '../docker/index.js';
 import { dockerSection } from '../docker/state.js';
-import type { Host } from '../host/index.js';
+import type { HostFeature } from '../host/index.js';
 import { createLanGateway, type LanGateway } from '../host/lan-gateway/index.js';
 import { watchCluster } from '../kubernetes/index.js';
 import { createMulticast, type Multicast } from '../multicast/index.js';
@@ -49,8 +49,8 @@ import {
   type Workloads,
 } from '../workloads/index.js';
 import { type DataPlane, startDataPlane } from './data-plane/index.js';
-import { findHost } from './find-host.js';
 import { type Api, createApi } from './http/index.js';
+import { inspectHost } from './inspect-host.js';
 import { openState } from './open-state.js';
 import {
   createPeerApi,
@@ -68,7 +68,7 @@ import { type Reporting, startReporting } from './report/index.js';
 import type { RunContext, RunDeps } from './run-context.js';
 
 /** The parts of a started router that signals and configuration reloads act on. */
-export interface Running {
+export interface RunningComponents {
   readonly service: ServiceManager;
   readonly peering: Peers['peering'];
   readonly flows: DataPlane['flows'];
@@ -76,7 +76,7 @@ export interface Running {
 
 /** The features that exist after step 2. Each later step adds its own; null means disabled. */
 interface ForwardingParts {
-  readonly found: Host;
+  readonly found: HostFeature;
   readonly rules: AllowRules;
   readonly dataPlane: DataPlane;
   /**
@@ -89,7 +89,7 @@ interface ForwardingParts {
 interface MeshParts extends ForwardingParts {
   readonly peers: Peers;
   readonly multicast: Multicast;
-  readonly roundTrips: RoundTrips;
+  readonly roundTrips: RoundTripExchange;
   readonly lans: LanGateway;
   readonly workloads: Workloads;
   readonly membership: Membership | null;
@@ -98,7 +98,7 @@ interface MeshParts extends ForwardingParts {
 interface Parts extends MeshParts {
   readonly policies: NetworkPolicies | null;
   readonly cni: Cni;
-  readonly docker: Docker | null;
+  readonly docker: DockerFeature | null;
   readonly api: Api;
   readonly reporting: Reporting;
   readonly dashboard: Dashboard;
@@ -107,7 +107,7 @@ interface Parts extends MeshParts {
 
 export class RouterRun {
   /** The host network, or null until step 1 has inspected it. */
-  host: Host | null = null;
+  host: HostFeature | null = null;
   /** Step 1 replaces the context, because the stored state can override the allocation range. */
   context: RunContext;
   readonly #deps: RunDeps;
@@ -125,14 +125,14 @@ export class RouterRun {
    * Starts all features. The caller must call `stop` afterwards, even if this fails.
    * @throws {WeaveError} With a message for the user.
    */
-  async start(): Promise<Running> {
+  async start(): Promise<RunningComponents> {
     const pluginSocket = await openManagedPluginSocket(this.context.config);
     this.#use('Docker plugin socket', pluginSocket);
     const takeOver = createTakeOver(this, this.#deps.processEnv);
     await openState(this.context, takeOver, () => this.#isReset);
     const { ipam, previousRange } = resolveRange(this.context.config, this.context);
     this.context = { ...this.context, config: { ...this.context.config, ipam } };
-    this.host = this.#use('firewall', await findHost(this.context));
+    this.host = this.#use('firewall', await inspectHost(this.context));
 
     const forwarding = await this.#startForwarding(this.host, takeOver);
     const mesh = await this.#createMesh(forwarding);
@@ -144,7 +144,7 @@ export class RouterRun {
     const service = this.#notifyServiceManager(parts);
     const { peering } = parts.peers;
     await peering.connected;
-    this.#deps.expectName();
+    this.#deps.checkNameConflict();
     this.#startKubernetesNode(parts);
     return { service, peering, flows: parts.dataPlane.flows };
   }
@@ -163,10 +163,10 @@ export class RouterRun {
     return feature;
   }
 
-  async #startForwarding(found: Host, takeOver: TakeOver): Promise<ForwardingParts> {
+  async #startForwarding(found: HostFeature, takeOver: TakeOver): Promise<ForwardingParts> {
     const { config, env, store, members } = this.context;
-    const { name, host, hostModules } = found;
-    const rules = createAllowRules(config, { env, store, host, hostModules });
+    const { name, host, hostDeps } = found;
+    const rules = createAllowRules(config, { env, store, host, hostDeps });
     this.#use('allow rules', rules);
     const preload = async (): Promise<void> => {
       await preloadWorkloads(config);
@@ -197,14 +197,14 @@ export class RouterRun {
     const { config, env, store, shutdown } = this.context;
     const { onNameLost, kubernetes } = this.#deps;
     const { found, rules, dataPlane } = parts;
-    const { name, host, hostModules } = found;
-    const shared = { env, store, shutdown, name, host, hostModules };
+    const { name, host, hostDeps } = found;
+    const shared = { env, store, shutdown, name, host, hostDeps };
 
     const peers = createPeers(this.context, { ...shared, dataPlane, onNameLost });
     this.#use('peers', peers);
     const { peering, members } = peers;
     const { mesh } = peering;
-    const knowsOthers = (): boolean => peering.hasHeardOthers();
+    const knowsOthers = (): boolean => peering.isInitialSyncDone();
 
     const multicast = createMulticast(name, {
       env,
@@ -216,7 +216,7 @@ export class RouterRun {
     });
     this.#use('multicast groups', multicast);
     const roundTrips = subscribeToRoundTrips(mesh, env);
-    const lans = createLanGateway(config, { ...shared, mesh, knowsOthers });
+    const lans = createLanGateway(config, { ...shared, mesh, isSynced: knowsOthers });
     this.#use('LAN gateway', lans);
 
     const sections = [cniSection, dockerSection];
@@ -229,7 +229,12 @@ export class RouterRun {
     this.#use('membership', membership);
 
     const nickname = (): string => mesh.topology.self.nickname;
-    const residents = names && { names, workloads: workloads.workloads.book, machines, nickname };
+    const residents = names && {
+      names,
+      workloads: workloads.workloads.registry,
+      machines,
+      nickname,
+    };
     rules.connect(mesh, residents, knowsOthers);
     return { ...parts, peers, multicast, roundTrips, lans, workloads, membership };
   }
@@ -237,7 +242,7 @@ export class RouterRun {
   async #connect({ found, hasOldRules, peers: { peering }, workloads }: MeshParts): Promise<void> {
     await peering.start();
     await peering.connect();
-    this.#deps.expectName();
+    this.#deps.checkNameConflict();
     await workloads.serving;
     if (hasOldRules) await found.host.setUpRules();
     peering.watchNetwork();
@@ -248,8 +253,8 @@ export class RouterRun {
     const { processEnv, kubernetes } = this.#deps;
     const { found, dataPlane, peers, roundTrips, workloads } = parts;
     const { attachments, ipam, probes } = workloads;
-    const { host, hostModules } = found;
-    const shared = { env, store, version, processEnv, host, hostModules };
+    const { host, hostDeps } = found;
+    const shared = { env, store, version, processEnv, host, hostDeps };
 
     const findEndpoint: Reporting['findEndpoint'] = (name) => reporting.findEndpoint(name);
     const policies = await createNetworkPolicies(config, { ...shared, findEndpoint });
@@ -265,7 +270,7 @@ export class RouterRun {
     this.#use('Docker', docker);
     this.#use('pod network report', kubernetes?.podNetwork(cni) ?? null);
     dataPlane.startSampling();
-    workloads.watch(peers.facts);
+    workloads.watch(peers.routerInfo);
 
     const api = createApi(this.context);
     const features = this.#features;
@@ -308,7 +313,9 @@ export class RouterRun {
 
     peers.peering.storeRun();
     dataPlane.storePassedTests();
-    found.watch((groupsFault) => multicast.needEverything('workloads', groupsFault));
+    found.watch((floodMulticastReason) =>
+      multicast.needEverything('workloads', floodMulticastReason),
+    );
     peers.peering.watchHost();
     this.#isReady = true;
   }

@@ -23,23 +23,23 @@ import { limitArenas } from '../sys/malloc.js';
 import { systemRandom } from '../sys/random.js';
 import { readLocalFile } from './options/local-files.js';
 import {
-  interpretStart,
   type LoadedConfig,
+  parseStartRequest,
   type RouterConfig,
   type StartRequest,
 } from './options/router-config.js';
 import { choosePeerName } from './peers/choose-peer-name.js';
-import { withPassword } from './peers/first-password.js';
+import { ensureNetworkPassword } from './peers/first-password.js';
 import { readSystemIds } from './peers/system-ids.js';
-import { concealSecrets, type GivenSecrets } from './process/conceal-secrets.js';
-import { LastFault } from './process/last-fault.js';
-import { Reload } from './process/reload.js';
+import { concealSecrets, type UnredactedInvocation } from './process/conceal-secrets.js';
+import { ExitReasonRecorder } from './process/exit-reason.js';
+import { ConfigReloader } from './process/reload.js';
 import { handleSignals } from './process/signals.js';
-import { startFailureText } from './process/start-failure.js';
-import { Successor } from './process/start-successor.js';
-import { preferControlThread } from './process/thread-priority.js';
+import { describeStartFailure } from './process/start-failure.js';
+import { SuccessorProcess } from './process/start-successor.js';
+import { raiseControlThreadPriority } from './process/thread-priority.js';
 import type { Router } from './router.js';
-import { expectFiles } from './state/expect-files.js';
+import { checkStateFiles } from './state/check-state-files.js';
 
 /** The exit code after a hand-over, which tells the service manager not to restart this process. */
 const HANDED_OVER_EXIT_CODE = 4;
@@ -68,9 +68,9 @@ async function run(first: LoadedConfig): Promise<void> {
     log.error('failed to start the router', { code: 'requirement-unmet', error: unmet });
     process.exit(1);
   }
-  const lastFault = new LastFault(first.config.dbPrefix);
+  const lastFault = new ExitReasonRecorder(first.config.dbPrefix);
   limitArenas(MALLOC_ARENAS);
-  preferControlThread(log);
+  raiseControlThreadPriority(log);
   let node: KubernetesNode | null = null;
   let router: Router | null = null;
   const end = (code: number, why: string | null = null): void => {
@@ -81,18 +81,18 @@ async function run(first: LoadedConfig): Promise<void> {
     setTimeout(exit, STOP_TIMEOUT_MS).unref();
     void (router?.stop() ?? Promise.resolve()).then(exit);
   };
-  handleSignals(log, end, async () => await node?.untilReplaced());
+  handleSignals(log, end, async () => await node?.waitForReplacement());
   try {
-    expectFiles(first.config.dbPrefix, log);
+    checkStateFiles(first.config.dbPrefix, log);
     lastFault.starting();
     const env = { clock: systemClock, random: systemRandom, log, health };
     node = await prepareKubernetes(first.config, { env, processEnv: given.env });
     const read = node === null ? first : readWith(node.variables);
-    const loaded = withPassword(read, systemRandom);
+    const loaded = ensureNetworkPassword(read, systemRandom);
     for (const warning of loaded.warnings) log.warn(warning);
     // Import the router lazily, so that --help and --check-config stay fast.
     const { Router } = await import('./router.js');
-    const successor = new Successor({
+    const successor = new SuccessorProcess({
       program: process.argv[1] ?? '',
       given,
       running: version,
@@ -120,7 +120,7 @@ async function run(first: LoadedConfig): Promise<void> {
       health,
     });
     router = started;
-    const reload = new Reload(loaded, {
+    const reload = new ConfigReloader(loaded, {
       read: readConfig,
       log,
       health,
@@ -140,7 +140,7 @@ async function run(first: LoadedConfig): Promise<void> {
     lastFault.running();
     reload.allow();
   } catch (error) {
-    const text = startFailureText(error, first.config);
+    const text = describeStartFailure(error, first.config);
     log.error('failed to start the router', { code: errorCode(error), error: text });
     lastFault.ended(text);
     process.exit(1);
@@ -204,9 +204,9 @@ function bridgeMac(bridge: string): string | null {
 const version = packageVersion(import.meta.url);
 const given = concealSecrets('weaver');
 /** Environment variables that were read from the Kubernetes cluster. They contain secrets. */
-let clusterVariables: GivenSecrets['env'] = {};
+let clusterVariables: UnredactedInvocation['env'] = {};
 const readConfig = (): StartRequest =>
-  interpretStart({
+  parseStartRequest({
     ...given,
     env: { ...given.env, ...clusterVariables },
     readFile: readLocalFile,
@@ -223,7 +223,7 @@ async function main(): Promise<void> {
       process.exitCode = request.code;
       // Record the error for `weave doctor`, unless this was only a configuration check.
       if (request.code !== 0 && !given.argv.includes('--check-config')) {
-        new LastFault(DEFAULT_DB_PREFIX).ended(request.stderr.trim());
+        new ExitReasonRecorder(DEFAULT_DB_PREFIX).ended(request.stderr.trim());
       }
       return;
     case 'print-peer-name':

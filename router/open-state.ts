@@ -1,9 +1,9 @@
 /** Locks and loads the state that previous runs have stored. */
-import { removeStoredFiles } from '../api/io/stored-files.js';
-import { expectOwnName } from './peers/name-taken.js';
+import { removeStateFiles } from '../api/io/stored-files.js';
+import { assertNameNotLost } from './peers/name-taken.js';
 import type { TakeOver } from './process/take-over.js';
 import type { RunContext } from './run-context.js';
-import { importOriginal } from './state/legacy/import-database.js';
+import { importLegacyDatabase } from './state/legacy/import-database.js';
 
 /**
  * Loads the stored state and registers the shutdown steps that write it. On the first start, it
@@ -21,15 +21,15 @@ export async function openState(
   shutdown.add('state lock', () => takeOver.release());
   shutdown.add('state removal after reset', () => {
     // `weave reset` checks afterwards whether any files are left.
-    if (isReset()) removeStoredFiles(dbPrefix);
+    if (isReset()) removeStateFiles(dbPrefix);
   });
   shutdown.add('stored state', () => store.flush());
   shutdown.add('stored members', () => members.flush());
   await takeOver.begin();
-  await importOriginal(
+  await importLegacyDatabase(
     { dbPrefix, name, universe: ipam?.universe ?? null },
     { store, random: env.random, log: env.log },
   );
   store.load();
-  expectOwnName(name, store.state.lostName);
+  assertNameNotLost(name, store.state.nameConflict);
 }

@@ -6,12 +6,12 @@ import { systemClock } from '../core/clock.js';
 import { errorText } from '../core/errors.js';
 import { Scheduler } from '../core/io/scheduler.js';
 import { Shutdown } from '../core/shutdown.js';
-import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
-import { RouterRun, type Running } from './compose.js';
+import type { PeerNameOwner } from '../mesh/peer/duplicate-peer-name.js';
+import { RouterRun, type RunningComponents } from './compose.js';
 import type { LoadedConfig } from './options/router-config.js';
-import { leaveName } from './peers/change-identity.js';
+import { replacePeerIdentity } from './peers/change-identity.js';
 import { MembersStore } from './peers/members-store.js';
-import { nameTaken } from './peers/name-taken.js';
+import { peerNameConflictError } from './peers/name-taken.js';
 import { usableCiphers } from './process/usable-ciphers.js';
 import type { RouterDeps, RunContext } from './run-context.js';
 import { StateStore } from './state/state-store.js';
@@ -25,11 +25,11 @@ export class Router {
   /**
    * The host that won a peer name conflict. If it is set, the router must restart under a new name.
    */
-  #nameOwner: NameHolder | null = null;
+  #nameOwner: PeerNameOwner | null = null;
   /** The started components, or null until the router is ready. */
-  #running: Running | null = null;
+  #running: RunningComponents | null = null;
 
-  constructor({ config, words, password, passwordFile }: LoadedConfig, deps: RouterDeps) {
+  constructor({ config, args: words, password, passwordFile }: LoadedConfig, deps: RouterDeps) {
     const { log, random, health, version } = deps;
     const { dbPrefix } = config;
     const env = { clock: systemClock, random, log, health, scheduler: new Scheduler(health) };
@@ -37,7 +37,7 @@ export class Router {
     this.#deps = deps;
     this.#context = {
       config: { ...config, ciphers: usableCiphers(config.ciphers) },
-      words,
+      args: words,
       hasPassword: password !== null,
       version,
       env,
@@ -81,7 +81,7 @@ export class Router {
 
   /** Returns whether this is the network's current password or one of its previous passwords. */
   isOwnPassword(password: Uint8Array): boolean {
-    return this.#context.members.knows(password);
+    return this.#context.members.isKnownPassword(password);
   }
 
   /** Enables or disables flow sampling. */
@@ -107,7 +107,7 @@ export class Router {
       {
         ...this.#deps,
         onNameLost: (holder) => this.#handleNameLost(holder),
-        expectName: () => this.#checkNameConflict(),
+        checkNameConflict: () => this.#checkNameConflict(),
       },
     );
   }
@@ -117,14 +117,14 @@ export class Router {
    * @throws {WeaveError} `name-taken`
    */
   #checkNameConflict(): void {
-    if (this.#nameOwner !== null) throw nameTaken(this.#nameOwner);
+    if (this.#nameOwner !== null) throw peerNameConflictError(this.#nameOwner);
   }
 
   /**
    * Restarts the router under a new name after a conflict. If the router is still starting, `start`
    * handles the restart instead.
    */
-  #handleNameLost(holder: NameHolder): void {
+  #handleNameLost(holder: PeerNameOwner): void {
     this.#nameOwner = holder;
     if (this.#running === null) return;
     this.#running.service.restarting();
@@ -139,7 +139,7 @@ export class Router {
   }
 
   /** Stops the router, gives up its peer name and overlay addresses, and prepares a new run. */
-  async #giveUpName(holder: NameHolder): Promise<void> {
+  async #giveUpName(holder: PeerNameOwner): Promise<void> {
     await this.#run.stop();
     const { name: former = null, host = null } = this.#run.host ?? {};
     for (const { cidr } of host?.exposures() ?? []) await host?.hide(cidr);
@@ -151,7 +151,7 @@ export class Router {
       former,
       holder,
     };
-    await leaveName(options, { store, env });
+    await replacePeerIdentity(options, { store, env });
     this.#run = this.#makeRun();
   }
 }

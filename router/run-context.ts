@@ -8,7 +8,7 @@ import type { Logger } from '../core/log.js';
 import type { Random } from '../core/random.js';
 import type { Shutdown } from '../core/shutdown.js';
 import type { KubernetesNode } from '../kubernetes/index.js';
-import type { NameHolder } from '../mesh/peer/duplicate-peer-name.js';
+import type { PeerNameOwner } from '../mesh/peer/duplicate-peer-name.js';
 import type { RouterConfig } from './options/router-config.js';
 import type { MembersStore } from './peers/members-store.js';
 import type { StateStore } from './state/state-store.js';
@@ -34,15 +34,15 @@ export interface RouterDeps {
 /** The dependencies that `Router` provides to a single run. */
 export interface RunDeps extends RouterDeps {
   /** Called after the mesh has stopped because another host has the same peer name. */
-  readonly onNameLost: (holder: NameHolder) => void;
+  readonly onNameLost: (holder: PeerNameOwner) => void;
   /** Throws `name-taken` if `onNameLost` has been called. */
-  readonly expectName: () => void;
+  readonly checkNameConflict: () => void;
 }
 
 export interface RunContext {
   readonly config: RouterConfig;
   /** The given options as command-line arguments, without the password and the peers. */
-  readonly words: readonly string[];
+  readonly args: readonly string[];
   /** Whether a password is configured. The network may since have rotated to a newer password. */
   readonly hasPassword: boolean;
   /** The router version. */

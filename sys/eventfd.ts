@@ -1,5 +1,5 @@
 /** Wraps eventfd(2), which is used to wake a thread that is blocked in poll. */
-import { check, libc } from './libc.js';
+import { checkSyscall, libc } from './libc.js';
 import { Memory } from './memory.js';
 
 const EFD_NONBLOCK = 0x800;
@@ -20,7 +20,7 @@ export class EventFd {
 
   /** Creates a non-blocking eventfd. */
   static create(): EventFd {
-    return new EventFd(check(libc.eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC), 'eventfd'));
+    return new EventFd(checkSyscall(libc.eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC), 'eventfd'));
   }
 
   /**

@@ -4,10 +4,10 @@
  * Source: packet(7), linux/filter.h (SKF_AD_OFF).
  */
 import { openPacketSocket } from './ethernet/packet-socket.js';
-import { check, Errno, errno, libc } from './libc.js';
+import { checkSyscall, Errno, errno, libc } from './libc.js';
 import { Memory } from './memory.js';
 import { SO_ATTACH_FILTER, SO_RCVBUFFORCE, SOL_SOCKET, trySetIntOption } from './socket.js';
-import { attachSocketFilter, Bpf, type Instruction } from './udp/socket-filter.js';
+import { attachSocketFilter, Bpf, type ClassicBpfInstruction } from './udp/socket-filter.js';
 
 const ETH_P_ALL = 0x0003;
 const ETH_P_IPV4 = 0x0800;
@@ -55,7 +55,7 @@ export class FrameSamples {
   }
 
   /** Sets the sampling rate to one in `count` frames. */
-  takeOneOf(count: number): void {
+  setSamplingRate(count: number): void {
     attachSocketFilter(this.#fd, samplingFilter(count, this.#sentOnly), SO_ATTACH_FILTER);
   }
 
@@ -69,7 +69,7 @@ export class FrameSamples {
     for (let count = 0; count < MAX_SAMPLES; count++) {
       const length = libc.read(this.#fd, address, HEAD_BYTES);
       if (length < 0 && errno() === Errno.EAGAIN) return count;
-      check(length, 'read', 'sampled frames');
+      checkSyscall(length, 'read', 'sampled frames');
       take(bytes.subarray(0, length));
     }
     return MAX_SAMPLES;
@@ -81,7 +81,7 @@ export class FrameSamples {
 }
 
 /** Builds a socket filter that accepts a random one in `count` IP frames. */
-function samplingFilter(count: number, sentOnly: boolean): Instruction[] {
+function samplingFilter(count: number, sentOnly: boolean): ClassicBpfInstruction[] {
   return [
     ...(sentOnly
       ? ([

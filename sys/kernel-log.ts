@@ -5,7 +5,7 @@
  */
 import { Buffer } from 'node:buffer';
 import { statSync } from 'node:fs';
-import { check, Errno, errno, libc, sysError } from './libc.js';
+import { checkSyscall, Errno, errno, libc, sysError } from './libc.js';
 import { Memory } from './memory.js';
 
 const PATH = '/dev/kmsg';
@@ -32,7 +32,7 @@ export class KernelLog {
     // In containers that run a kubelet, such as kind nodes, /dev/kmsg is a link to the console or
     // /dev/null.
     if (statSync(path).rdev !== DEVICE) throw new Error(`${path} is not the kernel log device`);
-    this.#fd = check(libc.open(path, O_NONBLOCK | O_CLOEXEC), 'open', path);
+    this.#fd = checkSyscall(libc.open(path, O_NONBLOCK | O_CLOEXEC), 'open', path);
     libc.lseek(this.#fd, 0, SEEK_END);
   }
 
@@ -44,7 +44,9 @@ export class KernelLog {
     for (;;) {
       const bytes = libc.read(this.#fd, this.#record.address, RECORD_BYTES);
       if (bytes >= 0) {
-        return kernelText(Buffer.from(this.#record.bytes.subarray(0, bytes)).toString()) ?? '';
+        return (
+          parseKernelLogRecord(Buffer.from(this.#record.bytes.subarray(0, bytes)).toString()) ?? ''
+        );
       }
       const code = errno();
       if (code === Errno.EAGAIN) return null;
@@ -60,7 +62,7 @@ export class KernelLog {
 }
 
 /** Returns the first line of a log record, or null if the record did not come from the kernel. */
-export function kernelText(record: string): string | null {
+export function parseKernelLogRecord(record: string): string | null {
   const text = /^(\d+),[^;]*;([^\n]*)/.exec(record);
   return text === null || Number(text[1]) >= KERNEL_PRIORITIES ? null : (text[2] as string);
 }

@@ -3,7 +3,7 @@
  * must pass it in addition to nftables.
  * Source: linux/netfilter_ipv4/ip_tables.h, linux/netfilter/x_tables.h.
  */
-import { check, libc } from './libc.js';
+import { checkSyscall, libc } from './libc.js';
 import { Memory } from './memory.js';
 import { AF_INET, SOCK_CLOEXEC, SOCK_RAW } from './socket.js';
 
@@ -64,7 +64,7 @@ export interface OpenPorts {
  * does not exist.
  */
 export function readLegacyFilter(): LegacyFilter {
-  const fd = check(libc.socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW), 'socket');
+  const fd = checkSyscall(libc.socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW), 'socket');
   try {
     const info = new Memory(INFO_BYTES);
     info.setText(0, 'filter');
@@ -84,7 +84,7 @@ function getOption(fd: number, option: number, value: Memory): void {
   const length = new Memory(4);
   length.setInt(0, value.bytes.length);
   const result = libc.getsockopt(fd, SOL_IP, option, value.address, length.address);
-  check(result, 'getsockopt', 'iptables-legacy filter table');
+  checkSyscall(result, 'getsockopt', 'iptables-legacy filter table');
 }
 
 function parse(info: Memory, entries: Memory): LegacyFilter {

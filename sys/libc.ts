@@ -12,7 +12,7 @@ import { SysError } from '../core/errors.js';
 const self = koffi.load(null);
 
 /** Binds a C function. The type argument must match the C prototype. */
-export function declare<T>(prototype: string): T {
+export function declareCFunction<T>(prototype: string): T {
   return self.func(prototype) as unknown as T;
 }
 
@@ -24,53 +24,53 @@ type Address = number;
  * Variadic functions are declared with only the arguments that are used.
  */
 export const libc = {
-  open: declare<(path: string, flags: number) => Fd>('int open(const char*, int)'),
-  close: declare<(fd: Fd) => number>('int close(int)'),
-  dup2: declare<(fd: Fd, other: Fd) => number>('int dup2(int, int)'),
-  flock: declare<(fd: Fd, operation: number) => number>('int flock(int, int)'),
-  read: declare<(fd: Fd, address: Address, bytes: number) => number>(
+  open: declareCFunction<(path: string, flags: number) => Fd>('int open(const char*, int)'),
+  close: declareCFunction<(fd: Fd) => number>('int close(int)'),
+  dup2: declareCFunction<(fd: Fd, other: Fd) => number>('int dup2(int, int)'),
+  flock: declareCFunction<(fd: Fd, operation: number) => number>('int flock(int, int)'),
+  read: declareCFunction<(fd: Fd, address: Address, bytes: number) => number>(
     'intptr_t read(int, uintptr_t, size_t)',
   ),
-  lseek: declare<(fd: Fd, offset: number, from: number) => number>(
+  lseek: declareCFunction<(fd: Fd, offset: number, from: number) => number>(
     'intptr_t lseek(int, intptr_t, int)',
   ),
-  write: declare<(fd: Fd, address: Address, bytes: number) => number>(
+  write: declareCFunction<(fd: Fd, address: Address, bytes: number) => number>(
     'intptr_t write(int, uintptr_t, size_t)',
   ),
-  writev: declare<(fd: Fd, pieces: Address, count: number) => number>(
+  writev: declareCFunction<(fd: Fd, pieces: Address, count: number) => number>(
     'intptr_t writev(int, uintptr_t, int)',
   ),
-  getrandom: declare<(address: Address, bytes: number, flags: number) => number>(
+  getrandom: declareCFunction<(address: Address, bytes: number, flags: number) => number>(
     'intptr_t getrandom(uintptr_t, size_t, uint)',
   ),
-  ioctl: declare<(fd: Fd, request: number, argument: Address) => number>(
+  ioctl: declareCFunction<(fd: Fd, request: number, argument: Address) => number>(
     'int ioctl(int, ulong, uintptr_t)',
   ),
-  poll: declare<(fds: Address, count: number, timeoutMs: number) => number>(
+  poll: declareCFunction<(fds: Address, count: number, timeoutMs: number) => number>(
     'int poll(uintptr_t, ulong, int)',
   ),
-  eventfd: declare<(initial: number, flags: number) => Fd>('int eventfd(uint, int)'),
-  unshare: declare<(kinds: number) => number>('int unshare(int)'),
-  setns: declare<(fd: Fd, kind: number) => number>('int setns(int, int)'),
-  socket: declare<(family: number, type: number, protocol: number) => Fd>(
+  eventfd: declareCFunction<(initial: number, flags: number) => Fd>('int eventfd(uint, int)'),
+  unshare: declareCFunction<(kinds: number) => number>('int unshare(int)'),
+  setns: declareCFunction<(fd: Fd, kind: number) => number>('int setns(int, int)'),
+  socket: declareCFunction<(family: number, type: number, protocol: number) => Fd>(
     'int socket(int, int, int)',
   ),
-  bind: declare<(fd: Fd, address: Address, bytes: number) => number>(
+  bind: declareCFunction<(fd: Fd, address: Address, bytes: number) => number>(
     'int bind(int, uintptr_t, uint)',
   ),
-  connect: declare<(fd: Fd, address: Address, bytes: number) => number>(
+  connect: declareCFunction<(fd: Fd, address: Address, bytes: number) => number>(
     'int connect(int, uintptr_t, uint)',
   ),
-  getsockname: declare<(fd: Fd, address: Address, bytes: Address) => number>(
+  getsockname: declareCFunction<(fd: Fd, address: Address, bytes: Address) => number>(
     'int getsockname(int, uintptr_t, uintptr_t)',
   ),
-  setsockopt: declare<
+  setsockopt: declareCFunction<
     (fd: Fd, level: number, option: number, value: Address, bytes: number) => number
   >('int setsockopt(int, int, int, uintptr_t, uint)'),
-  getsockopt: declare<
+  getsockopt: declareCFunction<
     (fd: Fd, level: number, option: number, value: Address, bytes: Address) => number
   >('int getsockopt(int, int, int, uintptr_t, uintptr_t)'),
-  sendto: declare<
+  sendto: declareCFunction<
     (
       fd: Fd,
       data: Address,
@@ -80,13 +80,13 @@ export const libc = {
       addressBytes: number,
     ) => number
   >('intptr_t sendto(int, uintptr_t, size_t, int, uintptr_t, uint)'),
-  sendmmsg: declare<(fd: Fd, messages: Address, count: number, flags: number) => number>(
+  sendmmsg: declareCFunction<(fd: Fd, messages: Address, count: number, flags: number) => number>(
     'int sendmmsg(int, uintptr_t, uint, int)',
   ),
-  recvmmsg: declare<
+  recvmmsg: declareCFunction<
     (fd: Fd, messages: Address, count: number, flags: number, timeout: Address) => number
   >('int recvmmsg(int, uintptr_t, uint, int, uintptr_t)'),
-  ifNameToIndex: declare<(name: string) => number>('uint if_nametoindex(const char*)'),
+  ifNameToIndex: declareCFunction<(name: string) => number>('uint if_nametoindex(const char*)'),
 } as const;
 
 /** Returns the errno of the last failed call on this thread. */
@@ -142,7 +142,7 @@ export function sysError(syscall: string, detail = '', value = errno()): SysErro
 }
 
 /** Returns a system call's result, or throws a SysError if the result is negative. */
-export function check(result: number, syscall: string, detail = ''): number {
+export function checkSyscall(result: number, syscall: string, detail = ''): number {
   if (result < 0) throw sysError(syscall, detail);
   return result;
 }

@@ -6,7 +6,7 @@
 import { closeSync, fstatSync, openSync, readlinkSync } from 'node:fs';
 import { errorText } from '../core/errors.js';
 import type { Logger } from '../core/log.js';
-import { check, libc } from './libc.js';
+import { checkSyscall, libc } from './libc.js';
 
 const STDOUT = 1;
 const STDERR = 2;
@@ -46,7 +46,7 @@ export class LogFile {
     try {
       const fd = openSync(this.#path, 'a', 0o600);
       try {
-        for (const descriptor of this.#descriptors) check(libc.dup2(fd, descriptor), 'dup2');
+        for (const descriptor of this.#descriptors) checkSyscall(libc.dup2(fd, descriptor), 'dup2');
       } finally {
         closeSync(fd);
       }

@@ -1,5 +1,5 @@
 /** Tunes the C library's allocator, which Node and its native libraries use. Source: mallopt(3). */
-import { declare } from './libc.js';
+import { declareCFunction } from './libc.js';
 
 const M_ARENA_MAX = -8;
 
@@ -8,7 +8,7 @@ const mallopt = find();
 
 function find(): ((parameter: number, value: number) => number) | null {
   try {
-    return declare('int mallopt(int, int)');
+    return declareCFunction('int mallopt(int, int)');
   } catch {
     return null;
   }

@@ -4,13 +4,13 @@
  * memfd_create(2).
  */
 import { closeSync, writeSync } from 'node:fs';
-import { check, declare, Errno, errno } from './libc.js';
+import { checkSyscall, declareCFunction, Errno, errno } from './libc.js';
 
 const MFD_CLOEXEC = 1;
 /** Linux 6.3 and later may require this flag, while older kernels reject it. */
 const MFD_NOEXEC_SEAL = 8;
 
-const create = declare<(name: string, flags: number) => number>(
+const create = declareCFunction<(name: string, flags: number) => number>(
   'int memfd_create(const char*, uint)',
 );
 
@@ -21,7 +21,7 @@ const create = declare<(name: string, flags: number) => number>(
 export function openMemoryFile(text: string): number {
   let fd = create('weave', MFD_CLOEXEC | MFD_NOEXEC_SEAL);
   if (fd < 0 && errno() === Errno.EINVAL) fd = create('weave', MFD_CLOEXEC);
-  check(fd, 'memfd_create');
+  checkSyscall(fd, 'memfd_create');
   const bytes = Buffer.from(text);
   try {
     for (let at = 0; at < bytes.length; ) at += writeSync(fd, bytes, at, bytes.length - at, at);

@@ -5,12 +5,12 @@
  */
 import koffi from 'koffi';
 import { SocketAddress } from '../core/socket-address.js';
-import { declare } from './libc.js';
+import { declareCFunction } from './libc.js';
 
-export const mmap = declare<
+export const mmap = declareCFunction<
   (address: number, bytes: number, prot: number, flags: number, fd: number, at: number) => number
 >('uintptr_t mmap(uintptr_t, size_t, int, int, int, intptr_t)');
-export const munmap = declare<(address: number, bytes: number) => number>(
+export const munmap = declareCFunction<(address: number, bytes: number) => number>(
   'int munmap(uintptr_t, size_t)',
 );
 const PROT_READ_WRITE = 3;
@@ -39,7 +39,7 @@ export const SOCKADDR_BYTES = SOCKADDR_IN6_BYTES;
  * Returns the native address of an array, which stays valid while the array is referenced. An array
  * stored on the JavaScript heap is moved off it permanently.
  */
-export function addressOf(bytes: Uint8Array): number {
+export function nativeAddress(bytes: Uint8Array): number {
   return Number(koffi.address(bytes));
 }
 
@@ -87,14 +87,14 @@ export class Memory {
     if (backing instanceof ArrayBuffer) {
       this.bytes = new Uint8Array(backing);
       this.view = new DataView(backing);
-      this.address = addressOf(this.bytes);
+      this.address = nativeAddress(this.bytes);
       return;
     }
     const buffer = backing?.bytes.buffer ?? new ArrayBuffer(byteLength);
     const from = backing === undefined ? 0 : backing.bytes.byteOffset + offset;
     this.bytes = new Uint8Array(buffer, from, byteLength);
     this.view = new DataView(buffer, from, byteLength);
-    this.address = backing === undefined ? addressOf(this.bytes) : backing.address + offset;
+    this.address = backing === undefined ? nativeAddress(this.bytes) : backing.address + offset;
   }
 
   /**
@@ -218,7 +218,7 @@ export class AddressCache {
     if (bytes === this.#last) return this.#lastAddress;
     let address = this.#addresses.get(bytes);
     if (address === undefined) {
-      address = addressOf(bytes);
+      address = nativeAddress(bytes);
       this.#addresses.set(bytes, address);
     }
     this.#last = bytes;

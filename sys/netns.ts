@@ -4,7 +4,7 @@
  * setns(2), namespaces(7), ip-netns(8).
  */
 import { WeaveError } from '../core/errors.js';
-import { check, libc, sysError } from './libc.js';
+import { checkSyscall, libc, sysError } from './libc.js';
 
 const CLONE_NEWNET = 0x40000000;
 const O_RDONLY_CLOEXEC = 0x80000;
@@ -21,7 +21,7 @@ export function withNetns<T>(path: string, work: () => T): T {
   return runInNamespace(() => {
     const target = openNamespace(path);
     try {
-      check(libc.setns(target, CLONE_NEWNET), 'setns', path);
+      checkSyscall(libc.setns(target, CLONE_NEWNET), 'setns', path);
     } finally {
       libc.close(target);
     }
@@ -35,7 +35,7 @@ export function withNetns<T>(path: string, work: () => T): T {
  */
 export function withNewNetns<T>(work: () => T): T {
   return runInNamespace(
-    () => check(libc.unshare(CLONE_NEWNET), 'unshare', 'network namespace'),
+    () => checkSyscall(libc.unshare(CLONE_NEWNET), 'unshare', 'network namespace'),
     work,
   );
 }
@@ -65,7 +65,7 @@ function runInNamespace<T>(enter: () => void, work: () => T): T {
 export function enterNetns(path: string): void {
   const target = openNamespace(path);
   try {
-    check(libc.setns(target, CLONE_NEWNET), 'setns', path);
+    checkSyscall(libc.setns(target, CLONE_NEWNET), 'setns', path);
   } finally {
     libc.close(target);
   }

@@ -1,5 +1,5 @@
 /** Waits for several file descriptors without allocating. Source: poll(2). */
-import { check, Errno, errno, libc } from './libc.js';
+import { checkSyscall, Errno, errno, libc } from './libc.js';
 import { Memory } from './memory.js';
 
 export const POLLIN = 1;
@@ -34,7 +34,7 @@ export class PollSet {
   wait(timeoutMs: number): number {
     const ready = libc.poll(this.#memory.address, this.#count, timeoutMs);
     if (ready >= 0) return ready;
-    if (errno() !== Errno.EINTR) check(ready, 'poll');
+    if (errno() !== Errno.EINTR) checkSyscall(ready, 'poll');
     for (let slot = 0; slot < this.#count; slot++) {
       this.#memory.setShort(slot * ENTRY_BYTES + 6, 0);
     }

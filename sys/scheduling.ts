@@ -5,7 +5,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { setPriority } from 'node:os';
 import { errorCode } from '../core/errors.js';
-import { declare } from './libc.js';
+import { declareCFunction } from './libc.js';
 import { Memory } from './memory.js';
 
 /** System call numbers of sched_setattr and sched_getattr, by architecture. */
@@ -19,7 +19,7 @@ const POLICY_AT = 4;
 const RUNTIME_AT = 24;
 const SCHED_OTHER = 0;
 
-const syscall = declare<
+const syscall = declareCFunction<
   (number: number, pid: number, attr: number, bytesOrFlags: number, flags: number) => number
 >('intptr_t syscall(intptr_t, intptr_t, uintptr_t, uintptr_t, uintptr_t)');
 
@@ -29,7 +29,7 @@ const syscall = declare<
  * or the thread's policy is not SCHED_OTHER. Kernels before 6.12 accept the request but ignore it.
  * @param nanoseconds The slice length, from 100,000 to 100,000,000.
  */
-export function askShortTurns(nanoseconds: number): boolean {
+export function requestShortTimeSlice(nanoseconds: number): boolean {
   const numbers = SYSCALLS[process.arch];
   if (numbers === undefined) return false;
   const attr = new Memory(ATTR_BYTES);
@@ -47,7 +47,7 @@ export function askShortTurns(nanoseconds: number): boolean {
  * error code, or null on success.
  * @param nice Negative values raise the priority and require CAP_SYS_NICE.
  */
-export function preferThisThread(nice: number): string | null {
+export function setThreadNice(nice: number): string | null {
   try {
     setPriority(nice);
     return null;
@@ -62,7 +62,7 @@ export function preferThisThread(nice: number): string | null {
  * avoid boosting a user's shell. Returns an error code, or null on success.
  * Source: sched(7), "The autogroup feature".
  */
-export function preferThisSession(nice: number): string | null {
+export function setAutogroupNice(nice: number): string | null {
   try {
     const stat = readFileSync('/proc/self/stat', 'utf8');
     // The session ID is the fourth field after the command name, which may itself contain spaces;
@@ -77,15 +77,15 @@ export function preferThisSession(nice: number): string | null {
   }
 }
 
-const schedYield = declare<() => number>('int sched_yield()');
+const schedYield = declareCFunction<() => number>('int sched_yield()');
 
 /** Yields the CPU to other threads. Source: sched_yield(2). */
-export function yieldProcessor(): void {
+export function yieldCpu(): void {
   schedYield();
 }
 
 /** Returns the calling thread's time slice in nanoseconds, or 0 if it is unknown. */
-export function turnNanoseconds(): number {
+export function timeSliceNanoseconds(): number {
   const numbers = SYSCALLS[process.arch];
   const attr = new Memory(ATTR_BYTES);
   if (numbers === undefined) return 0;

@@ -2,7 +2,7 @@
  * Sends service state notifications to systemd through the socket in NOTIFY_SOCKET. This uses libc
  * because Node has no Unix datagram sockets. Source: sd_notify(3), unix(7).
  */
-import { check, libc } from './libc.js';
+import { checkSyscall, libc } from './libc.js';
 import { Memory } from './memory.js';
 import { AF_UNIX, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_CLOEXEC, SOCK_DGRAM } from './socket.js';
 
@@ -31,12 +31,12 @@ export function sdNotify(socketPath: string, state: string): void {
   const addressBytes = 2 + path.length + (abstract ? 0 : 1);
   const message = new Memory(Math.max(1, text.length));
   message.bytes.set(text);
-  const fd = check(libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'AF_UNIX');
+  const fd = checkSyscall(libc.socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'AF_UNIX');
   try {
     const flags = MSG_DONTWAIT | MSG_NOSIGNAL;
     const to = address.address;
     const sent = libc.sendto(fd, message.address, text.length, flags, to, addressBytes);
-    check(sent, 'sendto', 'service notification');
+    checkSyscall(sent, 'sendto', 'service notification');
   } finally {
     libc.close(fd);
   }

@@ -1,5 +1,5 @@
 /** Socket constants and helpers for integer socket options. Source: socket(7), ip(7), tcp(7). */
-import { check, libc } from './libc.js';
+import { checkSyscall, libc } from './libc.js';
 import { Memory } from './memory.js';
 
 export const AF_UNIX = 1;
@@ -27,7 +27,7 @@ export const TCP_MAXSEG = 2;
 /** Sets an integer socket option, and throws a SysError on failure. */
 export function setIntOption(fd: number, level: number, option: number, value: number): void {
   if (!trySetIntOption(fd, level, option, value)) {
-    check(-1, 'setsockopt', `level ${level} option ${option}`);
+    checkSyscall(-1, 'setsockopt', `level ${level} option ${option}`);
   }
 }
 
@@ -42,6 +42,9 @@ export function trySetIntOption(fd: number, level: number, option: number, value
 export function getIntOption(fd: number, level: number, option: number): number {
   const memory = new Memory(8);
   memory.setInt(4, 4);
-  check(libc.getsockopt(fd, level, option, memory.address, memory.address + 4), 'getsockopt');
+  checkSyscall(
+    libc.getsockopt(fd, level, option, memory.address, memory.address + 4),
+    'getsockopt',
+  );
   return memory.getInt(0);
 }

@@ -21,21 +21,21 @@ export function unacknowledgedBytes(fd: number): number {
   return libc.ioctl(fd, SIOCOUTQ, memory.address) < 0 ? 0 : memory.getInt(0);
 }
 
-export interface TcpAnswers {
+export interface TcpAckState {
   /** Number of retransmission timeouts since the last acknowledgement. */
-  readonly vainRetransmissions: number;
+  readonly unackedRetransmissions: number;
   /** Time since the last acknowledgement was received. */
   readonly silentMs: number;
 }
 
 /** Returns a connection's retransmission state, or zeros if TCP_INFO is unavailable. */
-export function tcpAnswers(fd: number): TcpAnswers {
+export function readTcpAckState(fd: number): TcpAckState {
   const memory = new Memory(INFO_BYTES + 4);
   memory.setInt(INFO_BYTES, INFO_BYTES);
   const { address } = memory;
   libc.getsockopt(fd, IPPROTO_TCP, TCP_INFO, address, address + INFO_BYTES);
   return {
-    vainRetransmissions: memory.bytes[RETRANSMITS_AT] as number,
+    unackedRetransmissions: memory.bytes[RETRANSMITS_AT] as number,
     silentMs: memory.getInt(LAST_ACK_AT),
   };
 }

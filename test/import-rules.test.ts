@@ -12,7 +12,7 @@ import { projectRoot } from './support/vectors.js';
 const MESH_INTERFACES = [
   'mesh/overlay.ts',
   'mesh/gossip-channel.ts',
-  'mesh/book/page.ts',
+  'mesh/records/record.ts',
   'mesh/status.ts',
   'mesh/members/key-book.ts',
 ];
@@ -66,7 +66,7 @@ const PURE_OUTSIDE_LIBRARIES = [
   'dashboard/events.ts',
   'dashboard/link-history.ts',
   'policy/compiler/',
-  'policy/allow/name-groups.ts',
+  'policy/allow/rule-evaluator.ts',
   'policy/allow/rule.ts',
   'policy/allow/rule-tables.ts',
   'policy/allow/shared-rules.ts',
@@ -85,16 +85,16 @@ const PURE_OUTSIDE_LIBRARIES = [
   'kubernetes/second-network/pod-tasks.ts',
   'cni/network-config.ts',
   'cni/result.ts',
-  'workloads/registry/wanted-configuration.ts',
-  'workloads/registry/workload-book.ts',
+  'workloads/registry/desired-config.ts',
+  'workloads/registry/workload-registry.ts',
   'workloads/vms/dhcp-message.ts',
   'workloads/vms/dhcp-server.ts',
-  'workloads/vms/machines.ts',
+  'workloads/vms/vm-registry.ts',
   'host/bridge/bridge-plan.ts',
   'host/firewall/enforcer.ts',
   'host/firewall/probe-packet.ts',
   'host/firewall/table-change.ts',
-  'multicast/host-needs.ts',
+  'multicast/group-subscriptions.ts',
   'multicast/local-listeners.ts',
   'multicast/multicast-table.ts',
 ];
@@ -252,11 +252,11 @@ test('pure code and browser code import neither sys/ nor the io/ directory of a 
 });
 
 test('pure code uses no sockets, files, timers, system clock, randomness or environment', () => {
-  const modules = /^node:(fs|net|dgram|http|https|child_process|worker_threads|dns|os|tls)\b/;
+  const deps = /^node:(fs|net|dgram|http|https|child_process|worker_threads|dns|os|tls)\b/;
   const calls = /\b(Date\.now|performance\.now|Math\.random|setTimeout|setInterval|process\.env)\b/;
   const wrong: string[] = [];
   for (const { path, text, packages } of files.filter(({ path }) => isPure(path))) {
-    for (const name of packages) if (modules.test(name)) wrong.push(`${path} imports ${name}`);
+    for (const name of packages) if (deps.test(name)) wrong.push(`${path} imports ${name}`);
     const call = calls.exec(text.replace(/\/\*[\s\S]*?\*\/|\/\/.*$/gm, ''));
     if (call !== null) wrong.push(`${path} uses ${call[0]}`);
   }

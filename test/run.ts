@@ -9,7 +9,7 @@
  */
 import { availableParallelism } from 'node:os';
 import { isolation } from './runner/isolation.js';
-import { type Plan, pathOf, planOf, selectFiles } from './runner/plan.js';
+import { compiledTestPath, planTestRun, selectFiles, type TestPlan } from './runner/plan.js';
 import { Progress } from './runner/progress.js';
 import { parseRunOptions, type RunOptions, UsageError } from './runner/run-options.js';
 import { type FileResult, runTestFile } from './runner/test-file.js';
@@ -40,11 +40,11 @@ function describeFile(name: string, { seconds, cpuSeconds, output }: FileResult)
  * Runs two files per CPU: one CPU-bound file and one end-to-end file. End-to-end files spend half
  * their time waiting, so more of them run once the CPU-bound files have finished.
  */
-async function runPlan({ computing, hosts, clusters }: Plan, verbose: boolean): Promise<void> {
+async function runPlan({ computing, hosts, clusters }: TestPlan, verbose: boolean): Promise<void> {
   const progress = new Progress(computing.length + hosts.length + clusters.length);
   const runFile = async (name: string): Promise<void> => {
     progress.started(name);
-    const result = await runTestFile(pathOf(name));
+    const result = await runTestFile(compiledTestPath(name));
     results.set(name, result);
     progress.finished(name, result);
     if (verbose || result.failed.length > 0) progress.print(describeFile(name, result));
@@ -78,7 +78,7 @@ async function retryFailed(): Promise<string[]> {
   );
   const unsteady: string[] = [];
   for (const [name, first] of failed) {
-    const again = await runTestFile(pathOf(name));
+    const again = await runTestFile(compiledTestPath(name));
     results.set(name, again);
     console.log(`${name} ${again.failed.length > 0 ? 'failed again' : 'did not fail again'}`);
     const hasNewFailure = again.failed.some((test) => !first.failed.includes(test));
@@ -139,7 +139,7 @@ async function runAll(options: RunOptions): Promise<void> {
   }
   const count = `${files.length} ${files.length === 1 ? 'file' : 'files'}`;
   console.log(`Running ${SUITE_NAMES[suite]}: ${count}${ISOLATION_NOTES[isolation().kind]}.`);
-  await runPlan(planOf(files), verbose);
+  await runPlan(planTestRun(files), verbose);
   const unsteady = await retryFailed();
   if (verbose) printSlowest();
   process.exitCode = summarise(unsteady, (performance.now() - startedMs) / 1000);

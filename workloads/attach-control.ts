@@ -2,8 +2,8 @@
 import type {
   AddressesReply,
   AttachmentView,
+  EtcHostsSpec,
   ExposureView,
-  HostsWishes,
 } from '../api/workloads.js';
 
 export interface AttachOptions {
@@ -16,7 +16,7 @@ export interface AttachOptions {
    */
   readonly names?: readonly string[] | null;
   /** The /etc/hosts entries to restore when the container restarts. See `AttachRequest`. */
-  readonly hosts?: HostsWishes | null;
+  readonly hosts?: EtcHostsSpec | null;
 }
 
 export interface ExposeOptions {
@@ -47,7 +47,7 @@ export interface AttachControl {
    * Makes this host the workload's default gateway and DNS server. Returns a warning if that does
    * not give the workload external access, or null.
    */
-  leadOut(target: string, options: CallOptions): Promise<string | null>;
+  configureGateway(target: string, options: CallOptions): Promise<string | null>;
   /** Removes addresses from a workload, and returns the ones that were removed. */
   detach(target: string, addresses: readonly string[]): Promise<readonly string[]>;
   list(): Promise<readonly AttachmentView[]>;

@@ -5,35 +5,35 @@
  *    address and interface (addresses/assign-addresses.ts) ─> registry ─> DNS ─> gateway ─> disk
  */
 
-import { attachmentOf } from '../api/cni.js';
+import { parseCniAttachmentId } from '../api/cni.js';
 import type { AddressesReply, AttachmentView, ExposureView } from '../api/workloads.js';
 import { isContainerId } from '../core/containers.js';
 import type { Env } from '../core/env.js';
 import { errorCode, RequestError } from '../core/errors.js';
-import { type Resolver, setResolver, writableRoot } from '../core/io/netns-resolver.js';
+import { type ResolverConfig, setResolver, writableRoot } from '../core/io/netns-resolver.js';
 import { singleFlight } from '../core/io/single-flight.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../core/ip.js';
 import { formatMac } from '../core/mac.js';
 import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
-import type { HostModules } from '../host/linux/host-modules.js';
+import type { HostDeps } from '../host/linux/host-modules.js';
 import type { ExposureRecord } from '../host/routes/exposures.js';
 import { EXPOSE_IDENT } from '../ipam/interfaces.js';
 import type { AddressProbes } from './addresses/address-probes.js';
 import type { AddressService } from './addresses/address-service.js';
-import { Addressing } from './addresses/assign-addresses.js';
+import { AddressAssigner } from './addresses/assign-addresses.js';
 import type { IpamConfig } from './addresses/options.js';
 import type { AttachControl, AttachOptions, CallOptions, ExposeOptions } from './attach-control.js';
 import type { NameService } from './names/name-service.js';
-import type { BookRunner } from './registry/book-runner.js';
-import type { Connector } from './registry/connect.js';
-import { missingGateway, Reconciler } from './registry/reconciler.js';
+import type { WorkloadConnector } from './registry/connect.js';
+import { DEFAULT_ROUTES } from './registry/desired-config.js';
+import { missingGatewayWarning, WorkloadReconciler } from './registry/reconciler.js';
+import type { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { restoreHosts } from './registry/restore-hosts.js';
-import { ROUTES_OUT } from './registry/wanted-configuration.js';
 import type { WeaveAttach } from './registry/weave-attach.js';
-import type { Wish } from './registry/workload-book.js';
+import type { AttachSpec } from './registry/workload-registry.js';
 import type { WorkloadStore } from './registry/workload-store.js';
-import type { MachineService } from './vms/machine-service.js';
+import type { VmService } from './vms/vm-service.js';
 
 /**
  * How long to wait for a gateway address for this host, after the workload has received its own
@@ -41,7 +41,7 @@ import type { MachineService } from './vms/machine-service.js';
  */
 const GATEWAY_TIMEOUT_MS = 5_000;
 
-export interface AttachmentsConfig {
+export interface AttachServiceConfig {
   /** The configuration of the allocator, or null if it is disabled. */
   readonly ipam: IpamConfig | null;
   readonly engineSockets: readonly string[];
@@ -54,46 +54,46 @@ export interface StoredExposures {
   exposures: ExposureRecord[] | null;
 }
 
-export interface AttachmentsDeps {
+export interface AttachServiceDeps {
   readonly env: Env;
   readonly host: HostNetwork;
-  readonly hostModules: HostModules;
-  readonly connector: Connector;
+  readonly hostDeps: HostDeps;
+  readonly connector: WorkloadConnector;
   readonly weaveAttach: WeaveAttach;
-  readonly workloads: BookRunner;
+  readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   readonly store: StoredState<StoredExposures>;
   readonly probes: AddressProbes;
   /** The address service, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
   /** The VM service, or null if IPAM is disabled. */
-  readonly machines: MachineService | null;
+  readonly machines: VmService | null;
   /** The name service, or null if DNS is disabled. */
   readonly names: NameService | null;
 }
 
-export class Attachments implements AttachControl {
-  readonly #config: AttachmentsConfig;
-  readonly #deps: AttachmentsDeps;
-  readonly #addressing: Addressing;
-  readonly reconciler: Reconciler;
+export class AttachService implements AttachControl {
+  readonly #config: AttachServiceConfig;
+  readonly #deps: AttachServiceDeps;
+  readonly #addressing: AddressAssigner;
+  readonly reconciler: WorkloadReconciler;
   /**
    * Lists the attachments. Concurrent calls share one scan, because any local user can call this at
    * any rate.
    */
   readonly list = singleFlight(() => this.#list());
 
-  constructor(config: AttachmentsConfig, deps: AttachmentsDeps) {
-    const { hostModules, names } = deps;
-    const { twins } = hostModules;
+  constructor(config: AttachServiceConfig, deps: AttachServiceDeps) {
+    const { hostDeps, names } = deps;
+    const { twins } = hostDeps;
     this.#config = config;
     this.#deps = deps;
-    this.#addressing = new Addressing({ ...deps, twins });
-    this.reconciler = new Reconciler({
+    this.#addressing = new AddressAssigner({ ...deps, twins });
+    this.reconciler = new WorkloadReconciler({
       ...deps,
       twins,
       range: config.ipam?.universe ?? null,
-      resolverBeside: (gateway) => names?.resolverBeside(gateway) ?? null,
+      resolverForGateway: (gateway) => names?.resolverForGateway(gateway) ?? null,
       setResolver: (name, resolver) => this.#setResolver(name, resolver),
     });
   }
@@ -103,10 +103,10 @@ export class Attachments implements AttachControl {
     addresses: readonly string[],
     options: AttachOptions & CallOptions,
   ): Promise<readonly string[]> {
-    const { workloads, workloadStore, names: dns, hostModules } = this.#deps;
+    const { workloads, workloadStore, names: dns, hostDeps } = this.#deps;
     const { id, cidrs } = await this.#addressing.attach(target, addresses, options);
     const { names = [], hosts = null, multicastRoute, anycast = false } = options;
-    workloads.wish(id, {
+    workloads.addSpec(id, {
       cidrs,
       multicastRoute,
       anycast,
@@ -115,21 +115,21 @@ export class Attachments implements AttachControl {
       isExact: addresses.length > 0 && !addresses.some((address) => address.startsWith('net:')),
       nameless: names === null ? cidrs : [],
     });
-    await dns?.workloadAttached(id, hostModules.twins.completeTexts(cidrs), names ?? []);
+    await dns?.workloadAttached(id, hostDeps.twins.withDerivedStrings(cidrs), names ?? []);
     // Flush before returning, so that the attachment survives a router crash.
     await workloadStore.flush();
     return cidrs;
   }
 
   /** Restores the addresses, names and /etc/hosts entries of a restarted container. */
-  async attachAgain(
+  async reattach(
     container: string,
     addresses: readonly string[],
-    spec: Wish,
+    spec: AttachSpec,
   ): Promise<readonly string[]> {
     const { id, cidrs } = await this.#addressing.attach(container, addresses, spec);
-    const { names, hostModules } = this.#deps;
-    await names?.workloadAttached(id, hostModules.twins.completeTexts(cidrs), spec.names);
+    const { names, hostDeps } = this.#deps;
+    await names?.workloadAttached(id, hostDeps.twins.withDerivedStrings(cidrs), spec.names);
     const { engineSockets } = this.#config;
     const restoreDeps = { engineSockets, log: this.#deps.env.log };
     if (spec.hosts !== null) await restoreHosts(container, cidrs, spec.hosts, restoreDeps);
@@ -140,13 +140,13 @@ export class Attachments implements AttachControl {
    * Makes this host the gateway of a network namespace. Containers are skipped, because their
    * engine manages their default route and resolver.
    */
-  async leadOut(target: string, { signal }: CallOptions): Promise<string | null> {
-    const { workloads, host, hostModules } = this.#deps;
+  async configureGateway(target: string, { signal }: CallOptions): Promise<string | null> {
+    const { workloads, host, hostDeps } = this.#deps;
     const { id, addresses } = await workloads.identify(target);
     if (isContainerId(id)) return null;
     const range = this.#config.ipam?.universe;
     const inRange = addresses
-      .flatMap((cidr) => hostModules.twins.ipv4CidrOf(cidr) ?? [])
+      .flatMap((cidr) => hostDeps.twins.toIpv4Cidr(cidr) ?? [])
       .find((cidr) => range && cidrContains(range, cidr.address));
     try {
       if (this.reconciler.gatewayOf(id) === null && inRange !== undefined) {
@@ -163,13 +163,13 @@ export class Attachments implements AttachControl {
     } finally {
       // Record the routes even on failure, so that they are added once this host has an address in
       // the subnet.
-      if (!workloads.book.isLed(id)) workloads.lead(id, ROUTES_OUT);
+      if (!workloads.registry.usesHostGateway(id)) workloads.setRoutes(id, DEFAULT_ROUTES);
     }
     await this.reconciler.check();
     await Promise.all([this.#deps.workloadStore.flush(), this.#deps.store.flush()]);
     const gateway = this.reconciler.gatewayOf(id);
-    if (gateway !== null) return gateway.includes(':') ? host.ipv6Forwarding.fault : null;
-    return missingGateway(target, addresses.map(formatCidr));
+    if (gateway !== null) return gateway.includes(':') ? host.ipv6Forwarding.warning : null;
+    return missingGatewayWarning(target, addresses.map(formatCidr));
   }
 
   async detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
@@ -186,7 +186,7 @@ export class Attachments implements AttachControl {
   async #detach(target: string, addresses: readonly string[]): Promise<readonly string[]> {
     const { id, cidrs, isLast } = await this.#addressing.detach(target, addresses);
     const { workloads, workloadStore, names } = this.#deps;
-    if (isLast && workloads.book.isLed(id)) this.#setResolver(id, null);
+    if (isLast && workloads.registry.usesHostGateway(id)) this.#setResolver(id, null);
     workloads.detach(id, cidrs, isLast);
     names?.workloadDetached(id, cidrs);
     await this.reconciler.check();
@@ -213,15 +213,15 @@ export class Attachments implements AttachControl {
 
   /** Lists the workloads on the bridge, with their container IDs and names. */
   async listWorkloads() {
-    const { host, hostModules } = this.#deps;
+    const { host, hostDeps } = this.#deps;
     const workloads = await host.attachments();
-    const ports = this.#deps.workloads.book.ports();
+    const ports = this.#deps.workloads.registry.ports();
     const idOf = ({ ident, target, portName }: (typeof workloads)[number]): string | undefined =>
-      [ports.get(portName) ?? '', ident, attachmentOf(target)?.containerId ?? ''].find(
+      [ports.get(portName) ?? '', ident, parseCniAttachmentId(target)?.containerId ?? ''].find(
         isContainerId,
       );
     const names = workloads.some((workload) => idOf(workload) !== undefined)
-      ? await hostModules.engines.names()
+      ? await hostDeps.engines.names()
       : new Map<string, string>();
     return workloads.map((workload) => {
       const id = idOf(workload);
@@ -246,7 +246,7 @@ export class Attachments implements AttachControl {
    * Removes outdated exposed addresses at startup. An automatic address is removed if `--no-expose`
    * is set, and an address from the previous range is replaced.
    */
-  async reviewExposures(previousRange: Cidr | null): Promise<void> {
+  async removeOutdatedExposures(previousRange: Cidr | null): Promise<void> {
     const { exposesItself, ipam } = this.#config;
     const isIn = (range: Cidr | null, cidr: string): boolean =>
       range !== null && cidrContains(range, parseCidr(cidr).address);
@@ -268,7 +268,7 @@ export class Attachments implements AttachControl {
     await this.#deps.names?.exposureChanged(hidden);
     await this.reconciler.check();
     await this.#deps.store.flush();
-    const [fault] = this.#deps.env.health.of('workload gateway');
+    const [fault] = this.#deps.env.health.get('workload gateway');
     return { addresses: hidden, ...(fault === undefined ? {} : { fault }) };
   }
 
@@ -276,7 +276,7 @@ export class Attachments implements AttachControl {
     return this.#deps.host.exposures().map(({ cidr, masquerade }) => ({ cidr, masquerade }));
   }
 
-  #setResolver(name: string, resolver: Resolver | null): string | null {
+  #setResolver(name: string, resolver: ResolverConfig | null): string | null {
     return setResolver(name, resolver, this.#config.hostRoot || writableRoot());
   }
 }

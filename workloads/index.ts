@@ -18,44 +18,44 @@ import type { PeerName } from '../core/peer-name.js';
 import type { Shutdown } from '../core/shutdown.js';
 import type { StoredState } from '../core/stored-state.js';
 import type { HostNetwork } from '../host/host-network.js';
-import type { HostModules } from '../host/linux/host-modules.js';
+import type { HostDeps } from '../host/linux/host-modules.js';
 import type { MeshRunner } from '../mesh/io/runner.js';
 import type { Members } from '../mesh/members/members.js';
 import type { Mesh } from '../mesh/mesh.js';
 import { AddressProbes } from './addresses/address-probes.js';
 import { AddressService, type AddressServiceDeps } from './addresses/address-service.js';
-import { correspondents } from './addresses/correspondents.js';
-import { HostAddress } from './addresses/host-address.js';
-import { withKeptRange } from './addresses/kept-range.js';
+import { HostAddressAssigner } from './addresses/host-address.js';
 import { ipamMetrics } from './addresses/metrics.js';
 import type { IpamConfig } from './addresses/options.js';
+import { activeRemoteAddresses } from './addresses/remote-addresses.js';
 import { type RenumberDeps, Renumbering } from './addresses/renumber.js';
-import { reviewAddresses } from './addresses/warnings.js';
-import { Attachments, type AttachmentsConfig, type StoredExposures } from './attach.js';
+import { effectiveIpamConfig } from './addresses/stored-range.js';
+import { updateIpamWarnings } from './addresses/warnings.js';
+import { AttachService, type AttachServiceConfig, type StoredExposures } from './attach.js';
 import { dnsMetrics } from './names/metrics.js';
 import type { NameService, NameServiceDeps } from './names/name-service.js';
 import type { DnsConfig } from './names/options.js';
-import { reviewNames } from './names/warnings.js';
+import { updateDnsWarnings } from './names/warnings.js';
 import { findHostsRoot } from './names/write-etc-hosts.js';
-import { BookRunner } from './registry/book-runner.js';
-import { Connector } from './registry/connect.js';
+import { WorkloadConnector } from './registry/connect.js';
+import { WorkloadRegistryRunner } from './registry/registry-runner.js';
 import { WeaveAttach } from './registry/weave-attach.js';
 import { type StoreSection, WorkloadStore } from './registry/workload-store.js';
 import { targetExists } from './registry/workload-target.js';
-import { ownAddress, workloadsReport } from './report.js';
+import { describeHostAddress, workloadsReport } from './report.js';
 import { workloadRoutes } from './routes.js';
 import type { AddressesState } from './state.js';
 import { type LoopListener, watchLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';
-import { MachineService } from './vms/machine-service.js';
+import { VmService } from './vms/vm-service.js';
 
 // The router needs these two while it sets up the host, before this feature starts.
 export { IpamFileStore } from './addresses/ipam-store.js';
-export { checkOverlap } from './addresses/range-overlap.js';
+export { checkRangeOverlap } from './addresses/range-overlap.js';
 export { createContainerEngines } from './registry/container-engines.js';
 export type { AddressProbes, AddressService };
 
-export interface WorkloadsConfig extends AttachmentsConfig {
+export interface WorkloadsConfig extends AttachServiceConfig {
   readonly bridge: string;
   readonly dockerBridges: readonly string[];
   readonly dbPrefix: string;
@@ -71,7 +71,7 @@ export interface WorkloadsDeps {
   /** The peer name of this host. */
   readonly name: PeerName;
   readonly host: HostNetwork;
-  readonly hostModules: HostModules;
+  readonly hostDeps: HostDeps;
   readonly peering: {
     readonly mesh: Mesh;
     readonly runner: Pick<MeshRunner, 'status'>;
@@ -93,13 +93,13 @@ export interface WorkloadsDeps {
 
 /** The components that other features use. A disabled component is null. */
 interface WorkloadParts {
-  readonly workloads: BookRunner;
+  readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
-  readonly connector: Connector;
-  readonly attachments: Attachments;
+  readonly connector: WorkloadConnector;
+  readonly attachments: AttachService;
   readonly probes: AddressProbes;
   readonly ipam: AddressService | null;
-  readonly machines: MachineService | null;
+  readonly machines: VmService | null;
   readonly names: NameService | null;
   /** Resolves when the DNS server is listening. The caller must await it. */
   readonly serving: Promise<void>;
@@ -138,7 +138,7 @@ export function resolveRange(
 ): { readonly ipam: IpamConfig | null; readonly previousRange: Cidr | null } {
   // A cluster changes its range on all nodes at the same time, and restarts all pods.
   const range = config.kubernetes === null ? store.state.range : null;
-  const { ipam, fault } = withKeptRange(config.ipam, range);
+  const { ipam, fault } = effectiveIpamConfig(config.ipam, range);
   env.health.set('allocation range', fault);
   return { ipam, previousRange: range && parseCidr(range.universe) };
 }
@@ -160,8 +160,8 @@ export async function startWorkloads(
   /** Updates the warnings, and returns the status from which they were derived. */
   const review = () => {
     const status = { dns: names?.report() ?? null, ipam: ipam?.report() ?? null };
-    if (status.dns !== null) reviewNames(env.health, status.dns);
-    if (status.ipam !== null) reviewAddresses(env.health, status.ipam);
+    if (status.dns !== null) updateDnsWarnings(env.health, status.dns);
+    if (status.ipam !== null) updateIpamWarnings(env.health, status.ipam);
     return status;
   };
   return {
@@ -173,7 +173,7 @@ export async function startWorkloads(
         ...review(),
         dhcp: dhcp?.state ?? null,
         hosts: names?.hosts ?? [],
-        ownAddress: ownAddress(host.exposures(), hostAddress),
+        ownAddress: describeHostAddress(host.exposures(), hostAddress),
       }),
     watch: (loops) => {
       env.scheduler.every(5000, 'workload gateway check', () => attachments.reconciler.check());
@@ -182,10 +182,10 @@ export async function startWorkloads(
       env.scheduler.every(30_000, 'IPAM and DNS health check', () => void review());
     },
     serve: async (previousRange) => {
-      await attachments.reviewExposures(previousRange);
+      await attachments.removeOutdatedExposures(previousRange);
       hostAddress?.start();
       shutdown.add('host address assignment', () => hostAddress?.stop());
-      workloads.use({ attach: (id, cidrs, spec) => attachments.attachAgain(id, cidrs, spec) });
+      workloads.use({ attach: (id, cidrs, spec) => attachments.reattach(id, cidrs, spec) });
     },
     finishStart: (features) => {
       dhcp = startDhcp(config, deps, parts, features);
@@ -202,14 +202,14 @@ export async function startWorkloads(
 }
 
 async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise<WorkloadParts> {
-  const { env, name: localPeer, host, hostModules, peering, sections, shutdown } = deps;
+  const { env, name: localPeer, host, hostDeps, peering, sections, shutdown } = deps;
   const { dbPrefix, bridge } = config;
-  const connector = new Connector(bridge, { ...hostModules, portSecurity: host.portSecurity });
-  const weaveAttach = new WeaveAttach(connector, hostModules);
+  const connector = new WorkloadConnector(bridge, { ...hostDeps, portSecurity: host.portSecurity });
+  const weaveAttach = new WeaveAttach(connector, hostDeps);
   const workloadStore = new WorkloadStore({ dbPrefix, localPeer, sections }, env);
   shutdown.add('workload store', () => workloadStore.close());
-  const namespaceExists = (target: string): boolean => targetExists(target, hostModules.netns);
-  const workloads = new BookRunner(config, {
+  const namespaceExists = (target: string): boolean => targetExists(target, hostDeps.netns);
+  const workloads = new WorkloadRegistryRunner(config, {
     env,
     workloadStore,
     host,
@@ -226,7 +226,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   const names = await startNames(config, shared);
   const machines =
     ipam &&
-    new MachineService(
+    new VmService(
       { bridge, range: ipam.universe, subnet: ipam.defaultSubnet },
       { ...shared, runner: ipam.runner, names: names?.machines ?? null },
     );
@@ -238,7 +238,7 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
   shutdown.add('workload registry', () => workloads.stop());
 
   const services = { connector, ipam, machines, names };
-  const attachments = new Attachments(config, { ...shared, ...services, weaveAttach });
+  const attachments = new AttachService(config, { ...shared, ...services, weaveAttach });
   return { ...services, workloads, workloadStore, attachments, probes, serving };
 }
 
@@ -288,9 +288,9 @@ function createHostAddress(
   { exposesItself }: WorkloadsConfig,
   { env, store, peering }: WorkloadsDeps,
   { ipam, attachments }: WorkloadParts,
-): HostAddress | null {
+): HostAddressAssigner | null {
   if (ipam === null || !exposesItself) return null;
-  return new HostAddress({
+  return new HostAddressAssigner({
     env,
     exposures: () => store.state.exposures,
     ipam: () => ipam.runner.status(),
@@ -299,12 +299,12 @@ function createHostAddress(
       return {
         targets: targets.length + peering.unresolved.texts.length,
         hosts: peers.length,
-        hasOriginals: connections.some(({ isOriginal }) => isOriginal),
+        hasLegacyPeers: connections.some(({ isLegacy }) => isLegacy),
       };
     },
     expose: (addresses, call) => attachments.expose(addresses, call),
-    correspondents,
-    renounce: () => store.update({ exposures: [] }),
+    correspondents: activeRemoteAddresses,
+    disable: () => store.update({ exposures: [] }),
   });
 }
 
@@ -332,8 +332,8 @@ function startDhcp(
 }
 
 function startRenumbering(
-  { env, host, hostModules: { engines, twins } }: WorkloadsDeps,
-  { ipam, names, workloads: { book }, attachments: control }: WorkloadParts,
+  { env, host, hostDeps: { engines, twins } }: WorkloadsDeps,
+  { ipam, names, workloads: { registry: book }, attachments: control }: WorkloadParts,
   { docker, cni }: LaterFeatures,
 ): void {
   if (ipam === null) return;

@@ -2,21 +2,24 @@
  * The options under the heading "Workloads" of `--help`. Those of the allocator and the name service
  * are in addresses/options.ts and names/options.ts.
  */
-import { flag, type ValuesOf } from '../core/option-spec.js';
+import { flagOption, type ParsedOptions } from '../core/option-spec.js';
 import { bridgeOptions, ipv6RouterOptions } from '../host/options.js';
 
 export const workloadOptions = {
   ...bridgeOptions,
-  'no-expose': flag(
+  'no-expose': flagOption(
     'do not automatically give this host an overlay address and DNS name',
     'WEAVE_NO_EXPOSE',
   ),
-  'no-dhcp': flag('disable the DHCP server for virtual machines on the bridge', 'WEAVE_NO_DHCP'),
+  'no-dhcp': flagOption(
+    'disable the DHCP server for virtual machines on the bridge',
+    'WEAVE_NO_DHCP',
+  ),
   ...ipv6RouterOptions,
-  'no-masq-local': flag('preserve the source address of external traffic to local workloads'),
+  'no-masq-local': flagOption('preserve the source address of external traffic to local workloads'),
 };
 
-export function buildWorkloadsConfig(values: ValuesOf<typeof workloadOptions>) {
+export function buildWorkloadsConfig(values: ParsedOptions<typeof workloadOptions>) {
   return {
     /** Whether this host automatically gets an overlay address and DNS name. */
     exposesItself: !values['no-expose'],

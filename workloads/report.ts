@@ -3,9 +3,9 @@ import type { ReportSection } from '../api/feature.js';
 import type { ReportExtras } from '../api/report.js';
 import { parseCidr } from '../core/ip.js';
 import { formatPeerName } from '../core/peer-name.js';
-import { printable } from '../core/text.js';
+import { escapeUnprintable } from '../core/text.js';
 import type { ExposureRecord } from '../host/routes/exposures.js';
-import type { HostAddress } from './addresses/host-address.js';
+import type { HostAddressAssigner } from './addresses/host-address.js';
 import { buildIpamExtras, buildIpamReport, type IpamReportInput } from './addresses/report.js';
 import {
   buildDnsExtras,
@@ -40,7 +40,7 @@ export function workloadsReport(status: WorkloadsStatus): ReportSection {
       Ipam: ipam && buildIpamExtras(ipam),
       Hosts: hosts.map(({ peer, hostname, address }) => ({
         Peer: formatPeerName(peer),
-        Hostname: printable(hostname),
+        Hostname: escapeUnprintable(hostname),
         Address: address,
       })),
       OwnAddress: status.ownAddress,
@@ -49,13 +49,13 @@ export function workloadsReport(status: WorkloadsStatus): ReportSection {
 }
 
 /** Describes the first address of this host on the overlay, or why it has none yet. */
-export function ownAddress(
+export function describeHostAddress(
   [first]: readonly ExposureRecord[],
-  automatic: Pick<HostAddress, 'isComing' | 'fault'> | null,
+  automatic: Pick<HostAddressAssigner, 'isPending' | 'warning'> | null,
 ): OwnAddress {
   return {
     Address: first === undefined ? null : parseCidr(first.cidr).address,
-    IsComing: automatic?.isComing ?? false,
-    Fault: automatic?.fault ?? null,
+    IsPending: automatic?.isPending ?? false,
+    Fault: automatic?.warning ?? null,
   };
 }

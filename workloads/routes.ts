@@ -9,16 +9,16 @@ import {
   MAX_NAMES_PER_REQUEST,
   MAX_TARGET_CHARS,
 } from '../api/limits.js';
-import { ADDRESS_FORM, WorkloadEndpoints } from '../api/workloads.js';
+import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../api/workloads.js';
 import { parseHostName } from '../core/domain-name.js';
 import { errorText, RequestError } from '../core/errors.js';
 import type { HttpRequest } from '../core/io/http-routes.js';
 import {
+  booleanParameter,
   getRoute,
   postRoute,
   type Route,
   sendText,
-  switchParameter,
 } from '../core/io/route-helpers.js';
 import { formatCidr, parseCidr } from '../core/ip.js';
 import type { IpamControl } from './addresses/ipam-control.js';
@@ -29,7 +29,7 @@ import { nameRoutes } from './names/routes.js';
 
 const EXPECTED =
   'expected an address with a prefix length (10.2.1.5/24), net:default or net:10.2.1.0/24';
-const addressText = z.string(EXPECTED).regex(ADDRESS_FORM, EXPECTED);
+const addressText = z.string(EXPECTED).regex(ADDRESS_SPEC_PATTERN, EXPECTED);
 const targetText = z
   .string('expected the name or path of a network namespace, a process id or a container id')
   .min(1, 'expected the name or path of a network namespace, a process id or a container id')
@@ -106,7 +106,9 @@ function attachRoutes(attachments: AttachControl): Route[] {
       async ({ target, addresses, options }, signal) => {
         const names = options.names?.map(hostName) ?? null;
         const attached = await attachments.attach(target, addresses, { ...options, names, signal });
-        const fault = options.gateway ? await attachments.leadOut(target, { signal }) : null;
+        const fault = options.gateway
+          ? await attachments.configureGateway(target, { signal })
+          : null;
         return { addresses: attached, ...(fault === null ? {} : { fault }) };
       },
       { mayBlock: true },
@@ -146,7 +148,7 @@ function legacyExposeRoutes(attachments: AttachControl): Route[] {
       parameters: ['skipNAT'],
       handle: async (request, reply) => {
         const cidr = cidrParameter(request);
-        const masquerade = !switchParameter(request, 'skipNAT');
+        const masquerade = !booleanParameter(request, 'skipNAT');
         try {
           await attachments.expose([cidr], { masquerade });
         } catch (error) {

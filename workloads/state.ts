@@ -16,6 +16,6 @@ export type AddressesState = z.infer<typeof addressesState>;
  * Validates the stored range.
  * @throws {DecodeError} If it is not in CIDR notation.
  */
-export function checkRange(range: AddressesState['range']): void {
+export function validateStoredRange(range: AddressesState['range']): void {
   if (range !== null) [range.universe, range.defaultSubnet].map(parseCidr);
 }

@@ -20,7 +20,7 @@ import { syncToDisk } from '../../core/io/replace-file.js';
 const EXTENSION = '.json';
 
 /** Creates the spool directory if it does not exist. */
-export function makeSpool(folder: string): void {
+export function createSpoolDirectory(folder: string): void {
   mkdirSync(folder, { recursive: true, mode: 0o700 });
 }
 
@@ -58,7 +58,7 @@ function store(folder: string, key: string, request: unknown): void {
 }
 
 /** Returns the paths of the spooled requests, or an empty list if the directory is missing. */
-export function listSpooled(folder: string): string[] {
+export function listSpooledRequests(folder: string): string[] {
   try {
     return readdirSync(folder)
       .filter((name) => name.endsWith(EXTENSION))
@@ -70,7 +70,7 @@ export function listSpooled(folder: string): string[] {
 }
 
 /** Reads a spooled request. Returns null if the file is missing or is not valid JSON. */
-export function readSpooled(path: string): unknown {
+export function readSpooledRequest(path: string): unknown {
   try {
     return JSON.parse(readFileSync(path, 'utf8'));
   } catch {
@@ -79,6 +79,6 @@ export function readSpooled(path: string): unknown {
 }
 
 /** Deletes a spooled request if it still exists. */
-export function removeSpooled(path: string): void {
+export function removeSpooledRequest(path: string): void {
   rmSync(path, { force: true });
 }

@@ -4,21 +4,21 @@
  */
 import { request as httpRequest } from 'node:http';
 import { errorCode } from '../../core/errors.js';
-import { ANSWER_TIMEOUT_MS, CONNECT_TIMEOUT_MS, MAX_ANSWER_BYTES } from '../limits.js';
-import { type Endpoint, formatEndpoint } from '../router-address.js';
+import { API_RESPONSE_TIMEOUT_MS, CONNECT_TIMEOUT_MS, MAX_API_RESPONSE_BYTES } from '../limits.js';
+import { type ApiAddress, formatApiAddress } from '../router-address.js';
 import {
-  type ApiAnswer,
   type ApiRequest,
+  type ApiResponse,
   type FailureReason,
   failureReason,
-  type Pairs,
+  type KeyValuePairs,
+  RouterUnreachableError,
   type Transport,
-  Unreachable,
 } from '../transport.js';
 import { isPortTrusted } from './port-owner.js';
 
 /** Creates a transport that tries each endpoint in order until one accepts the connection. */
-export function httpTransport(endpoints: readonly Endpoint[]): Transport {
+export function httpTransport(endpoints: readonly ApiAddress[]): Transport {
   return {
     send: async (request) => {
       let worst: FailureReason = 'refused';
@@ -34,12 +34,12 @@ export function httpTransport(endpoints: readonly Endpoint[]): Transport {
           const reason = failureReason(errorCode(error));
           if (reason === null) throw error;
           // The request may already have been executed, so do not retry it at the next endpoint.
-          if (isConnected) throw new Unreachable(reason, [formatEndpoint(endpoint)]);
+          if (isConnected) throw new RouterUnreachableError(reason, [formatApiAddress(endpoint)]);
           // A timeout or permission error is more informative than a refused connection.
           if (reason !== 'refused') worst = reason;
         }
       }
-      throw new Unreachable(worst, endpoints.map(formatEndpoint));
+      throw new RouterUnreachableError(worst, endpoints.map(formatApiAddress));
     },
   };
 }
@@ -48,7 +48,11 @@ function timedOut(): Error {
   return Object.assign(new Error('request timed out'), { code: 'ETIMEDOUT' });
 }
 
-function send(endpoint: Endpoint, request: ApiRequest, onConnect: () => void): Promise<ApiAnswer> {
+function send(
+  endpoint: ApiAddress,
+  request: ApiRequest,
+  onConnect: () => void,
+): Promise<ApiResponse> {
   const query = formText(request.query ?? []);
   const { body, type } = bodyOf(request);
   const target =
@@ -68,7 +72,7 @@ function send(endpoint: Endpoint, request: ApiRequest, onConnect: () => void): P
         ...(request.method === 'GET' ? {} : { 'Content-Length': Buffer.byteLength(body) }),
       },
     });
-    const timeoutMs = request.timeoutMs === undefined ? ANSWER_TIMEOUT_MS : request.timeoutMs;
+    const timeoutMs = request.timeoutMs === undefined ? API_RESPONSE_TIMEOUT_MS : request.timeoutMs;
     let timer: NodeJS.Timeout | undefined;
     const limit = (ms: number | null): void => {
       clearTimeout(timer);
@@ -101,8 +105,8 @@ function send(endpoint: Endpoint, request: ApiRequest, onConnect: () => void): P
       let bytes = 0;
       response.on('data', (chunk: Buffer) => {
         bytes += chunk.length;
-        if (bytes > MAX_ANSWER_BYTES)
-          sent.destroy(new Error(`the response exceeds ${MAX_ANSWER_BYTES} bytes`));
+        if (bytes > MAX_API_RESPONSE_BYTES)
+          sent.destroy(new Error(`the response exceeds ${MAX_API_RESPONSE_BYTES} bytes`));
         else chunks.push(chunk);
       });
       response.once('error', fail);
@@ -116,7 +120,7 @@ function send(endpoint: Endpoint, request: ApiRequest, onConnect: () => void): P
   });
 }
 
-function formText(pairs: Pairs): string {
+function formText(pairs: KeyValuePairs): string {
   return new URLSearchParams(
     pairs.map(([name, value]): [string, string] => [name, value]),
   ).toString();

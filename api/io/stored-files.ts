@@ -1,17 +1,17 @@
 /** Lists and deletes the router's state files on this host. */
 import { existsSync, readdirSync, rmSync } from 'node:fs';
-import { ORIGINAL_DATABASES, REHEARSAL_FOLDER, StateFile } from '../host-resources.js';
+import { DRY_RUN_DIRECTORY, LEGACY_DATABASE_FILES, StateFile } from '../host-resources.js';
 
 /**
  * Returns the paths of all state files and their backups. Weave Net 2 databases are included,
  * because they would otherwise be imported again. The lock file is excluded, because another router
  * may be waiting on it.
  */
-export function storedFiles(dbPrefix: string): string[] {
+export function listStateFiles(dbPrefix: string): string[] {
   const nameAt = dbPrefix.lastIndexOf('/') + 1;
   const folder = dbPrefix.slice(0, nameAt) || './';
   const { lock, ...files } = StateFile;
-  const starts = [...Object.values(files), REHEARSAL_FOLDER, ...ORIGINAL_DATABASES].map(
+  const starts = [...Object.values(files), DRY_RUN_DIRECTORY, ...LEGACY_DATABASE_FILES].map(
     (name) => dbPrefix.slice(nameAt) + name,
   );
   const names = existsSync(folder) ? readdirSync(folder) : [];
@@ -21,9 +21,9 @@ export function storedFiles(dbPrefix: string): string[] {
 }
 
 /** Deletes all state files. Returns an error message for each file that could not be deleted. */
-export function removeStoredFiles(dbPrefix: string): string[] {
+export function removeStateFiles(dbPrefix: string): string[] {
   const problems: string[] = [];
-  for (const path of storedFiles(dbPrefix)) {
+  for (const path of listStateFiles(dbPrefix)) {
     try {
       rmSync(path, { recursive: true });
     } catch (error) {

@@ -16,9 +16,9 @@ import type { Host } from '../../test/support/lab/host.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { switchedHosts } from '../../test/support/lab/topologies.js';
 import { run } from '../../test/support/shell.js';
-import { describeMachine, machineLine } from '../machine.js';
+import { describeMachine, formatMachineSummary } from '../machine.js';
 import { median, percentile } from '../report/statistics.js';
-import type { Contender, DriverInput, Sample } from './driver.js';
+import type { CniCallTiming, CniDriverInput, CniPluginUnderTest } from './driver.js';
 
 const here = dirname(fileURLToPath(import.meta.url));
 const PACKAGED = join(here, `../../../dist-packages/weave-net-linux-${arch()}`);
@@ -37,7 +37,7 @@ const { values: options } = parseProgramOptions({
   },
 });
 
-function contendersOn({ socketPath, folder }: Host): Contender[] {
+function contendersOn({ socketPath, folder }: Host): CniPluginUnderTest[] {
   const config = { cniVersion: '1.0.0', name: 'weave', type: 'weave-net' };
   const env = { WEAVE_SOCKET: socketPath, WEAVE_CNI_STATE: join(folder, 'cni') };
   const ipam = {
@@ -64,7 +64,7 @@ function contendersOn({ socketPath, folder }: Host): Contender[] {
 }
 
 /** Returns the median run time of the plugin's VERSION command, in milliseconds. */
-async function startTime({ argv }: Contender): Promise<number> {
+async function startTime({ argv }: CniPluginUnderTest): Promise<number> {
   const times: number[] = [];
   for (let count = 0; count < STARTS; count += 1) {
     const startedMs = performance.now();
@@ -77,7 +77,7 @@ async function startTime({ argv }: Contender): Promise<number> {
 }
 
 /** Prints latency percentiles for each plugin, with ratios to the first plugin in `labels`. */
-function printTable(samples: readonly Sample[], labels: readonly string[]): void {
+function printTable(samples: readonly CniCallTiming[], labels: readonly string[]): void {
   const [reference] = labels as [string];
   const head = labels.map((label) => label.padStart(20)).join('');
   console.log(`${'ms (ratio to reference)'.padEnd(24)}${head}`);
@@ -104,7 +104,7 @@ function printTable(samples: readonly Sample[], labels: readonly string[]): void
 }
 
 async function main(): Promise<void> {
-  console.log(machineLine(describeMachine(), new Date().toISOString().slice(0, 10)));
+  console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
   if (!existsSync(PACKAGED))
     console.log(`${PACKAGED} is missing; run "npm run package" to build it`);
   const lab = new Lab();
@@ -120,14 +120,14 @@ async function main(): Promise<void> {
       console.log(`${contender.label.padEnd(10)} starts in ${start} ms, ${size.toFixed(1)} MB`);
     }
     const pods = Array.from({ length: Number(options.pods) }, (_, n) => lab.addNetns(`p${n}`));
-    const input: DriverInput = { contenders, pods, rounds: Number(options.rounds) };
+    const input: CniDriverInput = { contenders, pods, rounds: Number(options.rounds) };
     const driver = [process.execPath, join(here, 'driver.js')];
     const { code, stdout, stderr } = await lab.exec(host.netns, driver, {
       input: JSON.stringify(input),
       timeoutMs: DRIVER_TIMEOUT_MS,
     });
     if (code !== 0) throw new Error(stderr);
-    const samples = JSON.parse(stdout) as Sample[];
+    const samples = JSON.parse(stdout) as CniCallTiming[];
     printTable(samples, labels);
     if (options.json !== '') writeFileSync(options.json, `${JSON.stringify(samples)}\n`);
   } finally {

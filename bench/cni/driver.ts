@@ -3,25 +3,25 @@
  * Runs CNI plugins in the host's network namespace and prints the duration of each call. The driver
  * is a separate process so that the timings exclude entering the namespace.
  *
- *    stdin: DriverInput as JSON   stdout: Sample[] as JSON
+ *    stdin: CniDriverInput as JSON   stdout: Sample[] as JSON
  */
 import { spawn } from 'node:child_process';
 
-export interface Contender {
+export interface CniPluginUnderTest {
   readonly label: string;
   readonly argv: readonly string[];
   readonly env: Readonly<Record<string, string>>;
   readonly config: Readonly<Record<string, unknown>>;
 }
 
-export interface DriverInput {
-  readonly contenders: readonly Contender[];
+export interface CniDriverInput {
+  readonly contenders: readonly CniPluginUnderTest[];
   /** The names of the pods' network namespaces. */
   readonly pods: readonly string[];
   readonly rounds: number;
 }
 
-export interface Sample {
+export interface CniCallTiming {
   readonly contender: string;
   readonly command: 'ADD' | 'DEL';
   /** Whether the call ran alone or in parallel with the calls for all other pods. */
@@ -30,7 +30,7 @@ export interface Sample {
 }
 
 /** Runs one CNI command and returns the plugin's run time in milliseconds. */
-function call(contender: Contender, command: string, pod: string): Promise<number> {
+function call(contender: CniPluginUnderTest, command: string, pod: string): Promise<number> {
   const [program, ...args] = contender.argv as [string, ...string[]];
   const startedMs = performance.now();
   return new Promise((resolve, reject) => {
@@ -61,8 +61,8 @@ function call(contender: Contender, command: string, pod: string): Promise<numbe
   });
 }
 
-async function measure({ contenders, pods, rounds }: DriverInput): Promise<Sample[]> {
-  const samples: Sample[] = [];
+async function measure({ contenders, pods, rounds }: CniDriverInput): Promise<CniCallTiming[]> {
+  const samples: CniCallTiming[] = [];
   const commands = ['ADD', 'DEL'] as const;
   for (let round = 0; round < rounds; round += 1) {
     // Alternate between plugins for each pod, so that a load spike affects them all equally.
@@ -88,4 +88,4 @@ async function measure({ contenders, pods, rounds }: DriverInput): Promise<Sampl
 
 let input = '';
 for await (const chunk of process.stdin.setEncoding('utf8')) input += chunk;
-process.stdout.write(JSON.stringify(await measure(JSON.parse(input) as DriverInput)));
+process.stdout.write(JSON.stringify(await measure(JSON.parse(input) as CniDriverInput)));

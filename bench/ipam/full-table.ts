@@ -11,7 +11,7 @@ import { silentLogger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
 import { IpamRunner } from '../../ipam/io/runner.js';
-import { readClocks } from '../../ipam/io/standstill.js';
+import { readClocks } from '../../ipam/io/stall-detection.js';
 import { systemRandom } from '../../sys/random.js';
 import { IpamFileStore } from '../../workloads/addresses/ipam-store.js';
 
@@ -22,7 +22,7 @@ const TIMED = 200;
 /** The number of concurrent requests used to fill the table. */
 const CONCURRENCY = 5_000;
 
-export interface TableCost {
+export interface AllocationLatency {
   readonly addresses: number;
   /** The median latency of an allocation. */
   readonly allocateMs: number;
@@ -33,7 +33,7 @@ export interface TableCost {
  * Returns the allocation and release latency for each table size. Rounds alternate between the
  * tables, so that a load spike affects them all equally.
  */
-export async function measureTables(): Promise<TableCost[]> {
+export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
   const folder = mkdtempSync(join(tmpdir(), 'weave-bench-ipam-'));
   try {
     const tables = [];
@@ -85,8 +85,8 @@ function makeRunner(dbPrefix: string): IpamRunner {
         isReachable: () => false,
         targetCount: () => 0,
         isCloned: () => false,
-        isExcused: () => false,
-        admitsOriginals: () => true,
+        isAbsenceExpected: () => false,
+        admitsLegacyPeers: () => true,
       },
     },
   );

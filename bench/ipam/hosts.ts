@@ -14,10 +14,10 @@ import { parseProgramOptions } from '../../core/io/program-options.js';
 import { waitFullMesh } from '../../test/support/e2e.js';
 import { type Host, ownRouter, type RouterKind } from '../../test/support/lab/host.js';
 import { Lab } from '../../test/support/lab/lab.js';
-import { realRouter } from '../../test/support/lab/real-router.js';
+import { legacyRouter } from '../../test/support/lab/real-router.js';
 import { switchedHosts } from '../../test/support/lab/topologies.js';
 import { FINE_INTERVAL_MS, waitFor } from '../../test/support/wait.js';
-import { measureTables, median, type TableCost } from './full-table.js';
+import { type AllocationLatency, measureAllocationLatency, median } from './full-table.js';
 
 const HOSTS = 3;
 const CONCURRENCY = 32;
@@ -170,7 +170,7 @@ function printTable(rounds: readonly Round[], labels: readonly string[]): void {
   }
 }
 
-function printTables(tables: readonly TableCost[]): void {
+function printTables(tables: readonly AllocationLatency[]): void {
   console.log(
     '\naddresses in use      allocate, ms   release, ms   (sequential, with disk writes)',
   );
@@ -187,7 +187,7 @@ if (missing.length > 0) {
 }
 const contenders: Contender[] = [{ label: 'ours', kind: ownRouter }];
 if (options.real !== '') {
-  contenders.push({ label: 'original', kind: realRouter(options.real, { allocates: true }) });
+  contenders.push({ label: 'original', kind: legacyRouter(options.real, { allocates: true }) });
 }
 const rounds: Round[] = [];
 for (let index = 1; index <= Number(options.rounds); index += 1) {
@@ -203,7 +203,7 @@ printTable(
   rounds,
   contenders.map(({ label }) => label),
 );
-const tables = await measureTables();
+const tables = await measureAllocationLatency();
 printTables(tables);
 const machine = {
   cpu: cpus()[0]?.model ?? '',

@@ -46,8 +46,8 @@ function makeHost(name: number, among: readonly number[]): Allocator {
         isReachable: (peer) => hosts.has(peer),
         targetCount: () => among.length - 1,
         isCloned: () => false,
-        isExcused: () => false,
-        admitsOriginals: () => true,
+        isAbsenceExpected: () => false,
+        admitsLegacyPeers: () => true,
       },
     },
   );

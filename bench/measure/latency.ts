@@ -20,7 +20,7 @@ export async function waitReachable(lab: Lab, { from, to }: RunningSystem): Prom
   );
 }
 
-export interface LatencyMeasure {
+export interface LatencyResult {
   /** The mean RTT of a flood ping, as the median over all floods. */
   readonly floodMeanMs: number | null;
   readonly p50Ms: number | null;
@@ -31,7 +31,7 @@ export async function measureLatency(
   lab: Lab,
   { from, to }: RunningSystem,
   count: number,
-): Promise<LatencyMeasure> {
+): Promise<LatencyResult> {
   const ping = async (...flags: string[]): Promise<string> => {
     const argv = ['ping', '-n', '-c', `${count}`, ...flags, to.address];
     return (await lab.exec(from.netns, argv, { timeoutMs: PING_LIMIT_MS })).stdout;

@@ -78,7 +78,7 @@ export function parseBusySeconds(stat: string): number {
 }
 
 /** Returns the total CPU steal time since boot, given the contents of /proc/stat. */
-export const parseStolenSeconds = (stat: string): number =>
+export const parseStealSeconds = (stat: string): number =>
   (parseTicks(stat)[7] ?? 0) / TICKS_PER_SECOND;
 
 /** Returns a process's user and system CPU time, given the contents of /proc/PID/stat. */

@@ -5,14 +5,14 @@
 import { readFileSync } from 'node:fs';
 import { parseBusySeconds, parseProcessSeconds, parseResidentBytes } from './parse.js';
 
-export interface ProcessorTime {
+export interface CpuTimeSample {
   /** The CPU time of the whole machine, including iperf3 and unrelated processes. */
   readonly machineSeconds: number;
   /** The CPU time of the overlay's processes, or 0 if it has none. */
   readonly overlaySeconds: number;
 }
 
-export function readProcessorTime(pids: readonly number[]): ProcessorTime {
+export function readCpuTime(pids: readonly number[]): CpuTimeSample {
   const machineSeconds = parseBusySeconds(readFileSync('/proc/stat', 'utf8'));
   let overlaySeconds = 0;
   for (const pid of pids) {

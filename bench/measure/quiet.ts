@@ -2,11 +2,11 @@
 import { readFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseBusySeconds, parseStolenSeconds } from './parse.js';
+import { parseBusySeconds, parseStealSeconds } from './parse.js';
 
 const WINDOW_MS = 400;
 /** The highest CPU utilisation at which the machine is considered idle. */
-export const QUIET_SHARE = 0.1;
+export const MAX_IDLE_CPU_UTILISATION = 0.1;
 
 /**
  * Starts tracking a CPU time counter. Returns a function that reports the counter's increase as a
@@ -22,7 +22,7 @@ function startShare(parse: (stat: string) => number): () => number {
 }
 
 /** Starts tracking CPU steal time. Steal time only accrues while this VM is under load. */
-export const startStolenShare = (): (() => number) => startShare(parseStolenSeconds);
+export const trackStealTime = (): (() => number) => startShare(parseStealSeconds);
 
 async function busyShare(): Promise<number> {
   const share = startShare(parseBusySeconds);
@@ -34,9 +34,9 @@ async function busyShare(): Promise<number> {
  * Waits up to `limitMs` for the machine to become idle, and returns the last CPU utilisation (0 to
  * 1). Call this only while no benchmark processes are running.
  */
-export async function waitQuiet(limitMs: number): Promise<number> {
+export async function waitForIdleCpu(limitMs: number): Promise<number> {
   const endMs = performance.now() + limitMs;
   let share = await busyShare();
-  while (share > QUIET_SHARE && performance.now() < endMs) share = await busyShare();
+  while (share > MAX_IDLE_CPU_UTILISATION && performance.now() < endMs) share = await busyShare();
   return share;
 }

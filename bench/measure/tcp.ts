@@ -5,7 +5,7 @@ import { waitFor } from '../../test/support/wait.js';
 import { WORKLOAD_MTU } from '../options.js';
 import type { RunningSystem } from '../system.js';
 import { hasListener, parseTcp } from './parse.js';
-import { readProcessorTime } from './processor.js';
+import { readCpuTime } from './processor.js';
 
 const PORT = 5201;
 const SERVER_DEADLINE_MS = 5_000;
@@ -15,7 +15,7 @@ const GRACE_MS = 15_000;
 /** The TCP payload per segment: the MTU minus the IP and TCP headers, including timestamps. */
 const SEGMENT_BYTES = WORKLOAD_MTU - 52;
 
-export interface TcpMeasure {
+export interface TcpThroughputResult {
   readonly megabits: number;
   /** The total amount of data sent. */
   readonly gigabytes: number;
@@ -46,13 +46,13 @@ export async function measureTcp(
   system: RunningSystem,
   streams: number,
   seconds: number,
-): Promise<TcpMeasure> {
+): Promise<TcpThroughputResult> {
   const { from, to, pids } = system;
   const argv = ['iperf3', '-J', '-c', to.address, '-P', `${streams}`, '-O', `${OMIT_SECONDS}`];
   argv.push('-t', `${seconds - OMIT_SECONDS}`, '--connect-timeout', '3000');
-  const before = readProcessorTime(pids);
+  const before = readCpuTime(pids);
   const result = await lab.exec(from.netns, argv, { timeoutMs: seconds * 1000 + GRACE_MS });
-  const after = readProcessorTime(pids);
+  const after = readCpuTime(pids);
   if (result.code === null) throw new Error('iperf3 timed out');
   const { megabits, totalBytes, retransmits } = parseTcp(result.stdout);
   const gigabytes = totalBytes / 1e9;

@@ -13,7 +13,7 @@
  * Both commands print a JSON report on exit. `count` also prints `ready` once it is listening.
  */
 import { parseIp } from '../../core/ip.js';
-import { SocketAddress, type Way } from '../../core/socket-address.js';
+import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { Memory } from '../../sys/memory.js';
 import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
@@ -72,7 +72,7 @@ function send(
       continue;
     }
     for (let left = Math.min(BATCH, due); left >= group; left -= group) {
-      batch.add(payload.address, group * bytes, bytes, paths[pathIndex] as Way, 0);
+      batch.add(payload.address, group * bytes, bytes, paths[pathIndex] as UnderlayPath, 0);
       pathIndex = (pathIndex + 1) % paths.length;
     }
     batch.flush(() => {});

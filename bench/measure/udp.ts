@@ -5,10 +5,10 @@ import { fileURLToPath } from 'node:url';
 import type { Lab } from '../../test/support/lab/lab.js';
 import { waitFor } from '../../test/support/wait.js';
 import type { RunningSystem } from '../system.js';
-import { readProcessorTime } from './processor.js';
+import { readCpuTime } from './processor.js';
 import type { CountReport, SendReport } from './udp-agent.js';
 
-export const AGENT = join(dirname(fileURLToPath(import.meta.url)), 'udp-agent.js');
+export const UDP_AGENT_PATH = join(dirname(fileURLToPath(import.meta.url)), 'udp-agent.js');
 const READY_DEADLINE_MS = 10_000;
 const END_LIMIT_MS = 20_000;
 /** The combined size of the Ethernet, IPv4 and UDP headers, excluding the Ethernet FCS. */
@@ -17,16 +17,16 @@ const ETHERNET_HEADER_BYTES = 14;
 const SMALL_FRAME_BYTES = 64;
 const LARGE_FRAME_BYTES = 1400;
 
-export interface Datagrams {
+export interface UdpTrafficProfile {
   readonly payloadBytes: number;
   /** The number of datagrams per GSO buffer. A value of 1 disables GSO and GRO. */
   readonly group: number;
 }
 
 /** QUIC-like traffic: minimum-size QUIC datagrams (1,200 bytes), sent in GSO batches of 32. */
-export const QUIC: Datagrams = { payloadBytes: 1200, group: 32 };
+export const QUIC_TRAFFIC_PROFILE: UdpTrafficProfile = { payloadBytes: 1200, group: 32 };
 
-export interface UdpMeasure {
+export interface UdpThroughputResult {
   /** The receive rate, measured from the first frame to the last. */
   readonly framesPerSecond: number;
   readonly lossPercent: number;
@@ -51,28 +51,32 @@ let nextPort = 7000;
 export async function measureUdp(
   lab: Lab,
   { from, to, pids }: RunningSystem,
-  { payloadBytes, group }: Datagrams,
+  { payloadBytes, group }: UdpTrafficProfile,
   seconds: number,
   rate: number,
-): Promise<UdpMeasure> {
+): Promise<UdpThroughputResult> {
   // Use a new port, so that late datagrams from the previous test are not counted.
   const port = nextPort++;
-  const counter = lab.start(to.netns, [process.execPath, AGENT, 'count', `${port}`, `${group}`], {
-    label: `udp-${port}`,
-  });
+  const counter = lab.start(
+    to.netns,
+    [process.execPath, UDP_AGENT_PATH, 'count', `${port}`, `${group}`],
+    {
+      label: `udp-${port}`,
+    },
+  );
   const printed = (): string => readFileSync(counter.logPath, 'utf8');
   await waitFor('the UDP receiver to start', READY_DEADLINE_MS, () =>
     printed().startsWith('ready'),
   );
   const load = [payloadBytes, seconds, Math.floor(rate), group].map(String);
-  const argv = [process.execPath, AGENT, 'send', to.address, `${port}`, ...load];
-  const before = readProcessorTime(pids);
+  const argv = [process.execPath, UDP_AGENT_PATH, 'send', to.address, `${port}`, ...load];
+  const before = readCpuTime(pids);
   const timeoutMs = seconds * 1000 + END_LIMIT_MS;
   const result = await lab.exec(from.netns, argv, { timeoutMs });
   if (result.code !== 0) throw new Error(`UDP sender failed: ${result.stderr.slice(-200)}`);
   const code = await counter.ended;
   if (code !== 0) throw new Error(`UDP receiver failed: ${printed().slice(-200)}`);
-  const after = readProcessorTime(pids);
+  const after = readCpuTime(pids);
   const { sent } = JSON.parse(result.stdout) as SendReport;
   const lines = printed().trim().split('\n');
   const { received, seconds: counted } = JSON.parse(lines.at(-1) ?? '') as CountReport;

@@ -14,15 +14,15 @@ import { parseIp } from '../../core/ip.js';
 import { SocketAddress } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import type { DataCipher } from '../../mesh/overlay.js';
-import { SinkTap, WirePort } from './ports.js';
+import { InMemoryDatagramPort, SinkTap } from './ports.js';
 import {
   aead,
   CIPHERS,
   FRAME_BYTES,
   LOCAL,
   LOCAL_MAC,
+  makeBenchPeering,
   makeFrame,
-  peeringOf,
   REMOTE,
   secretbox,
 } from './rig.js';
@@ -42,7 +42,7 @@ const [LOCAL_ADDRESS, REMOTE_ADDRESS] = ['192.0.2.1', '192.0.2.2'].map((ip) =>
 type Handler = (buffer: Uint8Array, offset: number, bytes: number) => void;
 
 class Pair {
-  readonly #ports = WirePort.pair();
+  readonly #ports = InMemoryDatagramPort.pair();
   readonly #taps = [new SinkTap(), new SinkTap()] as const;
   readonly #planes: readonly [DataPlane, DataPlane];
   readonly #handlers: readonly Handler[];
@@ -60,7 +60,7 @@ class Pair {
         unicast: new Map([index === 0 ? [REMOTE, REMOTE] : [LOCAL, LOCAL]]),
         broadcast: new Map([[localPeer, [index === 0 ? REMOTE : LOCAL]]]),
       });
-      plane.prepare(peeringOf(cipher, index === 0));
+      plane.prepare(makeBenchPeering(cipher, index === 0));
       return plane;
     };
     this.#planes = [make(0), make(1)];
@@ -107,7 +107,7 @@ class Pair {
     for (let index = 0; index < 2; index++) {
       const plane = this.#planes[index] as DataPlane;
       const handler = this.#handlers[index] as Handler;
-      (this.#ports[index] as WirePort).deliver(handler);
+      (this.#ports[index] as InMemoryDatagramPort).deliver(handler);
       plane.flush(this.#nowMs);
       const timeout = plane.nextTimeout();
       if (timeout !== null && timeout.atMs <= this.#nowMs) plane.handleTimeout(this.#nowMs);

@@ -2,13 +2,13 @@
 
 import { captureFrame } from '../../fastdp/outbound/capture.js';
 import { Frame } from '../../fastdp/packet/frame.js';
-import { makeFrame, makeRig } from './rig.js';
-import type { Stage } from './timing.js';
+import { makeDataPathFixture, makeFrame } from './rig.js';
+import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 1000;
 
-export function captureStages(): Stage[] {
-  const { macs } = makeRig('none');
+export function captureStages(): BenchmarkStage[] {
+  const { macs } = makeDataPathFixture('none');
   const info = new Frame();
   const frame = makeFrame();
   const run = (): void => {

@@ -7,7 +7,7 @@ import { systemClock } from '../../core/clock.js';
 import type { AeadFactory, Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { type Family, parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { SocketAddress, type Way } from '../../core/socket-address.js';
+import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import type { DatagramPort, SendFailure } from '../../fastdp/port-interfaces.js';
 import type {
@@ -40,7 +40,7 @@ class DgramPort implements DatagramPort {
    * Sends a copy of each segment, because sending is asynchronous and the arena is reused. Send
    * errors, such as those for oversized MTU probes, are ignored.
    */
-  commit(bytes: number, segmentBytes: number, { remote }: Way): void {
+  commit(bytes: number, segmentBytes: number, { remote }: UnderlayPath): void {
     for (let at = 0; at < bytes; at += segmentBytes) {
       const copy = this.arena.slice(at, Math.min(bytes, at + segmentBytes));
       this.#socket.send(copy, remote.port, remote.ip, () => {});
@@ -59,11 +59,11 @@ export class DgramOverlay implements Overlay {
 
   constructor(
     options: { readonly localPeer: PeerName; readonly host: string; readonly port: number },
-    modules: { readonly secretbox: Secretbox; readonly aead: AeadFactory },
+    deps: { readonly secretbox: Secretbox; readonly aead: AeadFactory },
   ) {
     const { localPeer, host, port } = options;
     const datagrams = new DgramPort(this.#socket);
-    this.#plane = new DataPlane({ localPeer }, { datagrams, tap: new SinkTap(), ...modules });
+    this.#plane = new DataPlane({ localPeer }, { datagrams, tap: new SinkTap(), ...deps });
     this.#socket.on('error', () => {});
     this.#socket.on('message', (message, { address, port }) => {
       const from = SocketAddress.of({ ip: parseIp(address), port });

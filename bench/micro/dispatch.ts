@@ -2,12 +2,12 @@
  * Benchmarks dispatching a decrypted record, either to the local bridge or to another neighbour.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import { Datagram } from '../../fastdp/inbound/datagram.js';
+import { ReceivedDatagram } from '../../fastdp/inbound/datagram.js';
 import { RecordDispatcher } from '../../fastdp/inbound/dispatch.js';
 import type { Link } from '../../fastdp/link/link.js';
 import { RECORD_HEADER_BYTES, writeRecordHeader } from '../../fastdp/packet/datagram-layout.js';
-import { LOCAL, makeFrame, makeRig, REMOTE, type Rig } from './rig.js';
-import type { Stage } from './timing.js';
+import { type DataPathFixture, LOCAL, makeDataPathFixture, makeFrame, REMOTE } from './rig.js';
+import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 64;
 /** A third peer, which is the source of the relayed frames. */
@@ -19,21 +19,26 @@ function makeRecord(frame: Uint8Array, source: PeerName, destination: PeerName):
   return record;
 }
 
-function relayOf(rig: Rig, localPeer: PeerName) {
-  const modules = { ...rig, preciseMs: () => 0 };
-  return new RecordDispatcher({ localPeer, strictSource: false }, modules);
+function relayOf(rig: DataPathFixture, localPeer: PeerName) {
+  const deps = { ...rig, preciseMs: () => 0 };
+  return new RecordDispatcher({ localPeer, strictSource: false }, deps);
 }
 
-function datagramOver(link: Link): Datagram {
-  return Object.assign(new Datagram(), { link, sourceIp: 0x0a00_0001, sourcePort: 6783, nowMs: 1 });
+function datagramOver(link: Link): ReceivedDatagram {
+  return Object.assign(new ReceivedDatagram(), {
+    link,
+    sourceIp: 0x0a00_0001,
+    sourcePort: 6783,
+    nowMs: 1,
+  });
 }
 
-export function dispatchStages(): Stage[] {
+export function dispatchStages(): BenchmarkStage[] {
   const frame = makeFrame();
   const onwards = makeRecord(frame, FAR, REMOTE);
   const inwards = makeRecord(frame, LOCAL, REMOTE);
   // The local peer receives frames from FAR on one link and relays them to REMOTE on another.
-  const onward = makeRig('none');
+  const onward = makeDataPathFixture('none');
   onward.routes.setTables({
     peers: new Set([LOCAL, REMOTE, FAR]),
     unicast: new Map([
@@ -43,7 +48,7 @@ export function dispatchStages(): Stage[] {
     broadcast: new Map(),
   });
   const passing = relayOf(onward, LOCAL);
-  const other = makeRig('none', false).link;
+  const other = makeDataPathFixture('none', false).link;
   const fromOther = datagramOver(other);
   const relay = (): void => {
     passing.begin(fromOther);
@@ -52,7 +57,7 @@ export function dispatchStages(): Stage[] {
     onward.sealer.sealAll();
     onward.datagrams.flush();
   };
-  const arriving = makeRig('none', false);
+  const arriving = makeDataPathFixture('none', false);
   const ending = relayOf(arriving, REMOTE);
   const fromHere = datagramOver(arriving.link);
   const deliver = (): void => {

@@ -4,13 +4,13 @@
  */
 import { SendTarget } from '../../fastdp/outbound/send-target.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { LOCAL, makeFrame, makeRig } from './rig.js';
-import type { Stage } from './timing.js';
+import { LOCAL, makeDataPathFixture, makeFrame } from './rig.js';
+import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 64;
 
-export function forwardStages(): Stage[] {
-  const { forwarding, sealer, datagrams } = makeRig('none');
+export function forwardStages(): BenchmarkStage[] {
+  const { forwarding, sealer, datagrams } = makeDataPathFixture('none');
   const bytes = makeFrame();
   const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
   const target = new SendTarget();

@@ -3,13 +3,13 @@
 import { type FragmentSink, fragmentFrame } from '../../fastdp/outbound/fragment.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
 import { makeFrame } from './rig.js';
-import type { Stage } from './timing.js';
+import type { BenchmarkStage } from './timing.js';
 
 const PACKET_BYTES = 8900;
 const MTU = 1410;
 const ROUNDS = 50;
 
-export function fragmentStages(): Stage[] {
+export function fragmentStages(): BenchmarkStage[] {
   const frame = makeFrame(PACKET_BYTES + 14, false);
   const info = parseFrame(new Frame(), frame, 0, frame.length);
   const fragment = { buffer: new Uint8Array(MTU + 14), offset: 0, bytes: 0 };

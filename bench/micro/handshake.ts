@@ -4,23 +4,23 @@
  * wrong password. Prints the results in milliseconds as a JSON object.
  */
 import { concatBytes, utf8 } from '../../core/bytes.js';
-import { kemKeyPair, kemOpen, kemSeal } from '../../core/crypto/ml-kem.js';
+import { kemDecapsulate, kemEncapsulate, kemKeyPair } from '../../core/crypto/ml-kem.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { systemRandom } from '../../sys/random.js';
 import { ConnectionRig, exchange } from '../../test/sim/world/connection-rig.js';
 import { membersOf } from '../../test/support/members.js';
 import type { HandshakeCost } from '../micro.js';
-import { costOf } from './timing.js';
+import { measureStageCost } from './timing.js';
 
 const HEADER = concatBytes(utf8('weave'), Uint8Array.of(2, 3));
 const TAG_BYTES = 64;
-const doorkeeper = membersOf(1 as PeerName, utf8('open sesame'));
+const credentials = membersOf(1 as PeerName, utf8('open sesame'));
 
 const start = (outbound: boolean): ConnectionRig =>
-  new ConnectionRig({ outbound, doorkeeper, maxVersion: 3, random: systemRandom }).start();
+  new ConnectionRig({ outbound, credentials, maxVersion: 3, random: systemRandom }).start();
 
 const millisecondsOf = (run: () => void): number =>
-  costOf({ name: '', packets: 1, run }).nanoseconds / 1e6;
+  measureStageCost({ name: '', packets: 1, run }).nanoseconds / 1e6;
 
 const cost: HandshakeCost = {
   handshakeMs: millisecondsOf(() => {
@@ -31,9 +31,9 @@ const cost: HandshakeCost = {
   }),
   kemMs: millisecondsOf(() => {
     const { publicKey, secretKey } = kemKeyPair(systemRandom);
-    kemOpen(kemSeal(publicKey, systemRandom).ciphertext, secretKey);
+    kemDecapsulate(kemEncapsulate(publicKey, systemRandom).ciphertext, secretKey);
   }),
-  strangerMs: millisecondsOf(() => {
+  wrongPasswordMs: millisecondsOf(() => {
     const responder = start(false).feed(HEADER);
     const share = responder.writes.at(-1) as Uint8Array;
     // Any 32 bytes are accepted as a key share, so send back a modified copy of the responder's.

@@ -1,6 +1,6 @@
 /** Benchmarks splitting a GSO frame into TCP segments and coalescing the segments again. */
 
-import { FrameJoiner, type JoinSink } from '../../fastdp/io/offload/join-segments.js';
+import { type CoalescerSink, SegmentCoalescer } from '../../fastdp/io/offload/join-segments.js';
 import { FrameSplitter } from '../../fastdp/io/offload/split-segments.js';
 import {
   GSO_TCPV4,
@@ -12,7 +12,7 @@ import {
 import { checksumAdd, checksumFinish } from '../../fastdp/packet/checksum.js';
 import { writeU16 } from '../../fastdp/packet/datagram-layout.js';
 import { FRAME_BYTES, makeFrame } from './rig.js';
-import type { Stage } from './timing.js';
+import type { BenchmarkStage } from './timing.js';
 
 const HEADER_BYTES = 14 + 20 + 20;
 const SEGMENT_BYTES = FRAME_BYTES - HEADER_BYTES;
@@ -42,7 +42,7 @@ function makeGsoFrame(): Uint8Array {
   return buffer;
 }
 
-export function offloadStages(): Stage[] {
+export function offloadStages(): BenchmarkStage[] {
   const original = makeGsoFrame();
   const large = original.slice();
   const view = new DataView(large.buffer);
@@ -62,14 +62,14 @@ export function offloadStages(): Stage[] {
     splitter.split(large, view, large.length, ignore);
   };
   let joined = 0;
-  const sink: JoinSink = {
+  const sink: CoalescerSink = {
     writeSingle: () => true,
     writeJoined: (_buffer, { pieceCount }) => {
       joined += pieceCount;
       return true;
     },
   };
-  const joiner = new FrameJoiner(sink, true);
+  const joiner = new SegmentCoalescer(sink, true);
   joiner.setStableBuffer(segments);
   const join = (): void => {
     for (let i = 0; i < SEGMENTS; i++) joiner.write(segments, i * FRAME_BYTES, FRAME_BYTES, true);

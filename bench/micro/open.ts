@@ -1,20 +1,28 @@
 /** Benchmarks opening a received datagram: sender lookup, replay check and decryption. */
-import { Datagram } from '../../fastdp/inbound/datagram.js';
-import { linkOfDatagram } from '../../fastdp/inbound/ingest.js';
+import { ReceivedDatagram } from '../../fastdp/inbound/datagram.js';
+import { findSenderLink } from '../../fastdp/inbound/ingest.js';
 import { openDatagram } from '../../fastdp/inbound/open.js';
 import type { DataCipher } from '../../mesh/overlay.js';
-import { CIPHERS, FRAME_BYTES, LOCAL, makeFrame, makeRig, REMOTE, secretbox } from './rig.js';
-import type { Stage } from './timing.js';
+import {
+  CIPHERS,
+  FRAME_BYTES,
+  LOCAL,
+  makeDataPathFixture,
+  makeFrame,
+  REMOTE,
+  secretbox,
+} from './rig.js';
+import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 64;
 const SLOT_BYTES = 2048;
 
-function openStage(cipher: DataCipher): Stage {
-  const sender = makeRig(cipher);
-  const receiver = makeRig(cipher, false);
+function openStage(cipher: DataCipher): BenchmarkStage {
+  const sender = makeDataPathFixture(cipher);
+  const receiver = makeDataPathFixture(cipher, false);
   const frame = { buffer: makeFrame(), offset: 0, bytes: FRAME_BYTES };
   const route = { link: sender.link, source: LOCAL, destination: REMOTE };
-  const datagram = new Datagram();
+  const datagram = new ReceivedDatagram();
   const received = new Uint8Array(PACKETS * SLOT_BYTES);
   const sizes = new Int32Array(PACKETS);
   // Replay protection rejects repeated datagrams, so seal new ones before each timed run.
@@ -34,7 +42,7 @@ function openStage(cipher: DataCipher): Stage {
       datagram.buffer = received;
       datagram.offset = i * SLOT_BYTES;
       datagram.bytes = sizes[i] as number;
-      const link = linkOfDatagram(receiver.routes, datagram);
+      const link = findSenderLink(receiver.routes, datagram);
       if (link == null) throw new Error('no link matches the sender of the datagram');
       const reason = openDatagram(link, datagram, secretbox);
       if (reason !== 0) throw new Error(`failed to decrypt a datagram: drop reason ${reason}`);
@@ -43,6 +51,6 @@ function openStage(cipher: DataCipher): Stage {
   return { name: `open ${cipher}, ${FRAME_BYTES} bytes`, packets: PACKETS, prepare, run };
 }
 
-export function openStages(): Stage[] {
+export function openStages(): BenchmarkStage[] {
   return CIPHERS.map(openStage);
 }

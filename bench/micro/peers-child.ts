@@ -13,7 +13,7 @@ import { silentLogger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import { MeshRunner } from '../../mesh/io/runner.js';
-import { Tcp } from '../../mesh/io/tcp.js';
+import { TcpTransport } from '../../mesh/io/tcp.js';
 import { Members } from '../../mesh/members/members.js';
 import { Mesh } from '../../mesh/mesh.js';
 import { loadAead } from '../../sys/crypto/load-aead.js';
@@ -60,7 +60,7 @@ async function startPeer(index: number): Promise<void> {
       log: silentLogger,
     },
   );
-  const tcp = new Tcp({ addresses: [parseIp(host)], port: PORT }, { log: silentLogger });
+  const tcp = new TcpTransport({ addresses: [parseIp(host)], port: PORT }, { log: silentLogger });
   const runner = new MeshRunner({
     mesh,
     tcp,

@@ -21,7 +21,7 @@ const SETTLE_MS = 10_000;
 const lab = new Lab();
 try {
   const [left, right] = [lab.addNetns('h1'), lab.addNetns('peers')];
-  lab.cable({ netns: left, device: 'eth0' }, { netns: right, device: 'eth0' }, 1500);
+  lab.addVethPair({ netns: left, device: 'eth0' }, { netns: right, device: 'eth0' }, 1500);
   lab.ip(left, [`addr add ${ROUTER_IP}/24 dev eth0`]);
   const addresses = Array.from({ length: PEERS }, (_, index) => `${NETWORK}.${index + 1}`);
   lab.ip(

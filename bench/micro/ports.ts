@@ -3,7 +3,7 @@
  * allocate per packet.
  */
 import type { Family } from '../../core/ip.js';
-import type { Way } from '../../core/socket-address.js';
+import type { UnderlayPath } from '../../core/socket-address.js';
 import { BUILDER_BYTES } from '../../fastdp/outbound/seal.js';
 import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/port-interfaces.js';
 import { Memory } from '../../sys/memory.js';
@@ -57,7 +57,7 @@ const INBOX_BYTES = 4 * ARENA_BYTES;
 const PORT_BYTES = ARENA_BYTES + BUILDER_BYTES + FRAME_BYTES + INBOX_BYTES;
 
 /** A port that copies datagrams to its peer port without allocating an object per datagram. */
-export class WirePort implements DatagramPort {
+export class InMemoryDatagramPort implements DatagramPort {
   /** The buffer that both ports share, so that `copyWithin` can copy without allocating a view. */
   readonly #memory: Uint8Array;
   readonly families: readonly Family[] = [4];
@@ -70,7 +70,7 @@ export class WirePort implements DatagramPort {
   readonly #inboxBytes = new Int32Array(MAX_IN_FLIGHT);
   #inboxCount = 0;
   #inboxEnd = 0;
-  #other: WirePort | null = null;
+  #other: InMemoryDatagramPort | null = null;
   readonly #offsets = new Int32Array(MAX_IN_FLIGHT);
   readonly #bytes = new Int32Array(MAX_IN_FLIGHT);
   /** The connection ID of the last committed datagram, used when reporting EMSGSIZE. */
@@ -92,9 +92,12 @@ export class WirePort implements DatagramPort {
   }
 
   /** Creates two ports that are connected to each other. */
-  static pair(): readonly [WirePort, WirePort] {
+  static pair(): readonly [InMemoryDatagramPort, InMemoryDatagramPort] {
     const { bytes } = Memory.low(2 * PORT_BYTES);
-    const [a, b] = [new WirePort(bytes, 0), new WirePort(bytes, PORT_BYTES)];
+    const [a, b] = [
+      new InMemoryDatagramPort(bytes, 0),
+      new InMemoryDatagramPort(bytes, PORT_BYTES),
+    ];
     a.#other = b;
     b.#other = a;
     return [a, b];
@@ -105,7 +108,13 @@ export class WirePort implements DatagramPort {
     return this.#next;
   }
 
-  commit(bytes: number, segmentBytes: number, _way: Way, _df: boolean, connId: number): void {
+  commit(
+    bytes: number,
+    segmentBytes: number,
+    _way: UnderlayPath,
+    _df: boolean,
+    connId: number,
+  ): void {
     this.#connId = connId;
     for (let at = 0; at < bytes; at += segmentBytes) {
       this.#offsets[this.#count] = this.#next + at;

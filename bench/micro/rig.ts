@@ -6,17 +6,17 @@
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { ActivePeers } from '../../fastdp/active-peers.js';
-import { Counters } from '../../fastdp/counters.js';
+import { DataPlaneCounters } from '../../fastdp/counters.js';
 import { LoopGuard } from '../../fastdp/inbound/loop-guard.js';
 import { Link } from '../../fastdp/link/link.js';
 import { MacTable } from '../../fastdp/mac-table.js';
 import { DirectedArp } from '../../fastdp/outbound/directed-arp.js';
 import { FrameForwarding } from '../../fastdp/outbound/forward.js';
 import { MulticastLinks } from '../../fastdp/outbound/multicast-links.js';
-import { Sealer } from '../../fastdp/outbound/seal.js';
+import { DatagramSealer } from '../../fastdp/outbound/seal.js';
 import { PeerSealer } from '../../fastdp/outbound/seal-for-peer.js';
 import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import { Pairs } from '../../fastdp/relayed-pairs.js';
+import { RelayedPeers } from '../../fastdp/relayed-pairs.js';
 import { Routes } from '../../fastdp/routes.js';
 import type { DataCipher, OverlayPeering } from '../../mesh/overlay.js';
 import { loadAead } from '../../sys/crypto/load-aead.js';
@@ -40,7 +40,7 @@ export const secretbox: Secretbox = await loadSecretbox();
 export const aead = loadAead();
 
 /** Returns the connection parameters for one end of the link. `outbound` selects which end. */
-export function peeringOf(cipher: DataCipher, outbound: boolean): OverlayPeering {
+export function makeBenchPeering(cipher: DataCipher, outbound: boolean): OverlayPeering {
   return {
     connId: 1,
     localPeer: outbound ? LOCAL : REMOTE,
@@ -55,12 +55,12 @@ export function peeringOf(cipher: DataCipher, outbound: boolean): OverlayPeering
   };
 }
 
-export interface Rig {
+export interface DataPathFixture {
   readonly link: Link;
-  readonly counters: Counters;
+  readonly counters: DataPlaneCounters;
   readonly datagrams: SinkDatagrams;
   readonly tap: SinkTap;
-  readonly sealer: Sealer;
+  readonly sealer: DatagramSealer;
   readonly routes: Routes;
   readonly macs: MacTable;
   readonly forwarding: FrameForwarding;
@@ -68,19 +68,19 @@ export interface Rig {
   readonly arp: DirectedArp;
   readonly groups: MulticastLinks;
   readonly loops: LoopGuard;
-  readonly pairs: Pairs;
+  readonly pairs: RelayedPeers;
 }
 
 /** Creates one end of an established link whose path MTU is already known. */
-export function makeRig(cipher: DataCipher, outbound = true): Rig {
-  const counters = new Counters();
+export function makeDataPathFixture(cipher: DataCipher, outbound = true): DataPathFixture {
+  const counters = new DataPlaneCounters();
   const datagrams = new SinkDatagrams();
-  const peering = peeringOf(cipher, outbound);
+  const peering = makeBenchPeering(cipher, outbound);
   const { localPeer, remotePeer } = peering;
   const link = new Link(peering, { traffic: counters.trafficOf(remotePeer), aead });
   link.confirm(0);
   settleMtu(link);
-  const sealer = new Sealer({ localPeer }, { datagrams, secretbox, counters });
+  const sealer = new DatagramSealer({ localPeer }, { datagrams, secretbox, counters });
   const routes = new Routes(localPeer);
   routes.addLink(link);
   routes.setTables({
@@ -92,14 +92,14 @@ export function makeRig(cipher: DataCipher, outbound = true): Rig {
   macs.learnLocal(LOCAL_MAC, 0);
   macs.learnRemote(REMOTE_MAC, remotePeer, 0);
   const active = new ActivePeers(() => {});
-  const pairs = new Pairs({ localPeer }, { aead, counters, onWanted: () => {} });
+  const pairs = new RelayedPeers({ localPeer }, { aead, counters, onWanted: () => {} });
   const peerSealer = new PeerSealer({ pairs, sealer, counters });
   const arp = new DirectedArp();
   const groups = new MulticastLinks({ localPeer }, { routes, active });
-  const modules = { routes, macs, sealer, counters, active, arp, peerSealer, groups };
-  const forwarding = new FrameForwarding({ localPeer }, modules);
+  const deps = { routes, macs, sealer, counters, active, arp, peerSealer, groups };
+  const forwarding = new FrameForwarding({ localPeer }, deps);
   const loops = new LoopGuard();
-  return { link, datagrams, tap: new SinkTap(), forwarding, loops, pairs, ...modules };
+  return { link, datagrams, tap: new SinkTap(), forwarding, loops, pairs, ...deps };
 }
 
 /**

@@ -1,12 +1,12 @@
 /** Benchmarks encapsulation and encryption with each cipher, for full-size and 64-byte frames. */
 import type { DataCipher } from '../../mesh/overlay.js';
-import { CIPHERS, FRAME_BYTES, LOCAL, makeFrame, makeRig, REMOTE } from './rig.js';
-import type { Stage } from './timing.js';
+import { CIPHERS, FRAME_BYTES, LOCAL, makeDataPathFixture, makeFrame, REMOTE } from './rig.js';
+import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 64;
 
-function sealStage(cipher: DataCipher, frameBytes: number): Stage {
-  const { link, sealer, datagrams } = makeRig(cipher);
+function sealStage(cipher: DataCipher, frameBytes: number): BenchmarkStage {
+  const { link, sealer, datagrams } = makeDataPathFixture(cipher);
   const frame = { buffer: makeFrame(frameBytes), offset: 0, bytes: frameBytes };
   const route = { link, source: LOCAL, destination: REMOTE };
   const run = (): void => {
@@ -19,6 +19,6 @@ function sealStage(cipher: DataCipher, frameBytes: number): Stage {
   return { name: `seal ${cipher}, ${frameBytes} bytes`, packets: PACKETS, run };
 }
 
-export function sealStages(): Stage[] {
+export function sealStages(): BenchmarkStage[] {
   return CIPHERS.flatMap((cipher) => [sealStage(cipher, FRAME_BYTES), sealStage(cipher, 64)]);
 }

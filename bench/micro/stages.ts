@@ -7,7 +7,7 @@ import { fragmentStages } from './fragment.js';
 import { offloadStages } from './offload.js';
 import { openStages } from './open.js';
 import { sealStages } from './seal.js';
-import { costOf } from './timing.js';
+import { measureStageCost } from './timing.js';
 import { writeStages } from './write.js';
 
 const [split, join] = offloadStages();
@@ -17,4 +17,4 @@ const stages = [
   ...[openStages, dispatchStages, writeStages].flatMap((make) => make()),
   ...(join === undefined ? [] : [join]),
 ];
-console.log(JSON.stringify(stages.map(costOf)));
+console.log(JSON.stringify(stages.map(measureStageCost)));

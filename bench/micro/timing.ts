@@ -2,7 +2,7 @@
 import type { StageCost } from '../micro.js';
 import { median } from '../report/statistics.js';
 
-export interface Stage {
+export interface BenchmarkStage {
   readonly name: string;
   /** The number of packets that one call to `run` processes. */
   readonly packets: number;
@@ -19,7 +19,7 @@ const SAMPLES = 31;
  */
 const SAMPLE_NS = 2_000_000n;
 
-function sample(stage: Stage): number {
+function sample(stage: BenchmarkStage): number {
   let spent = 0n;
   let packets = 0;
   while (spent < SAMPLE_NS) {
@@ -32,7 +32,7 @@ function sample(stage: Stage): number {
   return Number(spent) / packets;
 }
 
-export function costOf(stage: Stage): StageCost {
+export function measureStageCost(stage: BenchmarkStage): StageCost {
   const endMs = performance.now() + WARM_UP_MS;
   while (performance.now() < endMs) {
     stage.prepare?.();

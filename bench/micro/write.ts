@@ -2,13 +2,13 @@
 
 import { writeFrame } from '../../fastdp/inbound/write.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { LOCAL, makeFrame, makeRig } from './rig.js';
-import type { Stage } from './timing.js';
+import { LOCAL, makeDataPathFixture, makeFrame } from './rig.js';
+import type { BenchmarkStage } from './timing.js';
 
 const PACKETS = 1000;
 
-export function writeStages(): Stage[] {
-  const rig = makeRig('none', false);
+export function writeStages(): BenchmarkStage[] {
+  const rig = makeDataPathFixture('none', false);
   const frame = makeFrame();
   const info = parseFrame(new Frame(), frame, 0, frame.length);
   // Mark the destination MAC as local, so that the frame is not flooded to other peers.

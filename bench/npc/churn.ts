@@ -9,9 +9,9 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseIp } from '../../core/ip.js';
-import { Cluster } from '../../policy/compiler/cluster.js';
-import { Compiler, compile } from '../../policy/compiler/compiler.js';
-import { type Attempt, passes } from '../../policy/compiler/model.js';
+import { ClusterState } from '../../policy/compiler/cluster.js';
+import { compileNodeRuleset, PolicyCompiler } from '../../policy/compiler/compiler.js';
+import { type ConnectionAttempt, isConnectionAllowed } from '../../policy/compiler/model.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
 import type { Ruleset } from '../../policy/compiler/ruleset.js';
 import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.js';
@@ -20,7 +20,7 @@ import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
 import { SeededNumbers } from '../../test/support/traffic/garbage.js';
 import { RunningController } from './controller.js';
 import {
-  addressIn,
+  benchPodAddress,
   NAMESPACES,
   NODE,
   namespaceObject,
@@ -32,14 +32,14 @@ import {
 } from './world.js';
 
 export interface ChurnOptions {
-  readonly homes: number;
-  readonly podsPerHome: number;
+  readonly netnsCount: number;
+  readonly podsPerNetns: number;
   readonly policies: number;
   readonly changesPerSecond: number;
   /** How long to apply changes between comparisons of the kernel's rules. */
-  readonly stretchSeconds: number;
+  readonly compareIntervalSeconds: number;
   readonly seconds: number;
-  readonly holds: number;
+  readonly longLivedConnections: number;
   /** The maximum allowed delay between a change and its enforcement. */
   readonly graceMs: number;
   readonly seed: number;
@@ -82,14 +82,14 @@ interface RulesetSnapshot {
   readonly ruleset: Ruleset;
 }
 
-export class Churn {
+export class PolicyChurnTest {
   readonly #options: ChurnOptions;
   readonly #bridges: PolicyBridges;
   readonly #controller: RunningController;
   readonly #random: SeededNumbers;
   /** A reference model of the cluster, kept independently of the controller under test. */
-  readonly #cluster = new Cluster();
-  readonly #compiler = new Compiler(this.#cluster, NODE, OPTIONS);
+  readonly #cluster = new ClusterState();
+  readonly #compiler = new PolicyCompiler(this.#cluster, NODE, OPTIONS);
   /**
    * Recent expected rulesets. BOUNDED by age: only those that can apply to a running probe are
    * kept.
@@ -110,25 +110,28 @@ export class Churn {
     this.#random = new SeededNumbers(options.seed);
   }
 
-  static async start(lab: Lab, options: ChurnOptions): Promise<Churn> {
+  static async start(lab: Lab, options: ChurnOptions): Promise<PolicyChurnTest> {
     const bridges = new PolicyBridges(lab, 1, POD_PORTS);
-    for (let home = 0; home < options.homes; home++) {
-      const pods = Array.from({ length: options.podsPerHome }, (_, pod) => addressIn(home, pod));
+    for (let home = 0; home < options.netnsCount; home++) {
+      const pods = Array.from({ length: options.podsPerNetns }, (_, pod) =>
+        benchPodAddress(home, pod),
+      );
       bridges.addPods(pods, 0);
     }
     await bridges.ready();
-    const churn = new Churn(options, bridges);
+    const churn = new PolicyChurnTest(options, bridges);
     for (let index = 0; index < NAMESPACES; index++) {
       churn.#put('namespaces', namespaceObject(index));
     }
-    for (let index = 0; index < options.homes * options.podsPerHome; index++) churn.#putPod(index);
+    for (let index = 0; index < options.netnsCount * options.podsPerNetns; index++)
+      churn.#putPod(index);
     await churn.#controller.start();
     return churn;
   }
 
   /** Runs the test, and calls `onProgress` with a status line after each comparison. */
   async run(onProgress: (line: string) => void): Promise<ChurnResult> {
-    const { seconds, stretchSeconds, policies } = this.#options;
+    const { seconds, compareIntervalSeconds, policies } = this.#options;
     const holdsOpened = await this.#openLongLivedConnections();
     for (let index = 0; index < policies; index++) this.#putPolicy(index);
     await this.#controller.settle(SETTLE_LIMIT_MS);
@@ -137,7 +140,7 @@ export class Churn {
     let comparisons = 0;
     const endMs = performance.now() + seconds * 1000;
     while (performance.now() < endMs) {
-      await this.#changeFor(Math.min(stretchSeconds * 1000, endMs - performance.now()));
+      await this.#changeFor(Math.min(compareIntervalSeconds * 1000, endMs - performance.now()));
       found.push(...(await this.#compare()));
       comparisons += 1;
       onProgress(`${this.#changes} changes, ${this.#tries} probes, ${found.length} differences`);
@@ -164,7 +167,7 @@ export class Churn {
 
   async #openLongLivedConnections(): Promise<number> {
     const made = await Promise.all(
-      Array.from({ length: this.#options.holds }, () => {
+      Array.from({ length: this.#options.longLivedConnections }, () => {
         const [from, to] = this.#pair();
         return this.#bridges.hold(from, to, POD_PORTS[0], HOLD_TIMEOUT_MS);
       }),
@@ -202,9 +205,9 @@ export class Churn {
   }
 
   #change(): void {
-    const { homes, podsPerHome, policies } = this.#options;
+    const { netnsCount: homes, podsPerNetns, policies } = this.#options;
     const kind = this.#random.below(100);
-    const pod = this.#random.below(homes * podsPerHome);
+    const pod = this.#random.below(homes * podsPerNetns);
     const policy = this.#random.below(policies);
     if (kind < 45) this.#putPolicy(policy);
     else if (kind < 60) this.#remove('networkpolicies', policyObject(policy, this.#random));
@@ -229,8 +232,8 @@ export class Churn {
   }
 
   #address(index: number): string {
-    const { podsPerHome } = this.#options;
-    return addressIn(Math.floor(index / podsPerHome), index % podsPerHome);
+    const { podsPerNetns } = this.#options;
+    return benchPodAddress(Math.floor(index / podsPerNetns), index % podsPerNetns);
   }
 
   #put(kind: PolicyKind, object: RawObject): void {
@@ -257,10 +260,10 @@ export class Churn {
 
   /** Picks two pods in different network namespaces, so that their traffic crosses the bridge. */
   #pair(): [string, string] {
-    const { homes, podsPerHome } = this.#options;
+    const { netnsCount: homes, podsPerNetns } = this.#options;
     const from = this.#random.below(homes);
     const to = (from + 1 + this.#random.below(homes - 1)) % homes;
-    const pod = (home: number): string => addressIn(home, this.#random.below(podsPerHome));
+    const pod = (home: number): string => benchPodAddress(home, this.#random.below(podsPerNetns));
     return [pod(from), pod(to)];
   }
 
@@ -280,7 +283,7 @@ export class Churn {
     }
   }
 
-  #checkProbe(attempt: Attempt, ok: boolean, startedMs: number, endedMs: number): void {
+  #checkProbe(attempt: ConnectionAttempt, ok: boolean, startedMs: number, endedMs: number): void {
     this.#tries += 1;
     const sinceMs = startedMs - this.#options.graceMs;
     const first = Math.max(
@@ -289,7 +292,8 @@ export class Churn {
     );
     const snapshots = this.#history.slice(first).filter(({ fromMs }) => fromMs <= endedMs);
     const allows = ({ ruleset }: RulesetSnapshot): boolean =>
-      passes(ruleset, 'egress', attempt) && passes(ruleset, 'ingress', attempt);
+      isConnectionAllowed(ruleset, 'egress', attempt) &&
+      isConnectionAllowed(ruleset, 'ingress', attempt);
     if (ok) this.#succeeded += 1;
     if (ok && !snapshots.some(allows)) {
       const { from, to, port } = attempt;
@@ -310,12 +314,12 @@ export class Churn {
     for (let waited = 0; waited < SETTLE_LIMIT_MS && !(await known()); waited += 100) {
       await delay(100);
     }
-    const fresh = new Cluster();
+    const fresh = new ClusterState();
     fresh.setPorts([]);
     for (const kind of ['namespaces', 'pods', 'networkpolicies'] as const) {
       for (const object of this.#controller.api.list(kind)) putInto(fresh, kind, object);
     }
-    const wanted = compile(fresh, NODE, OPTIONS);
+    const wanted = compileNodeRuleset(fresh, NODE, OPTIONS);
     let found: string[] = [];
     for (let round = 0; round < 20; round++) {
       found = this.#bridges.differences(0, wanted);
@@ -326,7 +330,7 @@ export class Churn {
   }
 }
 
-function putInto(cluster: Cluster, kind: PolicyKind, object: unknown): void {
+function putInto(cluster: ClusterState, kind: PolicyKind, object: unknown): void {
   if (kind === 'pods') setParsed(parsePod(object), (pod) => cluster.set('pods', pod));
   else if (kind === 'namespaces') {
     setParsed(parseNamespace(object), (namespace) => cluster.set('namespaces', namespace));

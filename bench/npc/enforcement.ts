@@ -15,11 +15,11 @@ import { withNetns } from '../../sys/netns.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
 import { SeededNumbers } from '../../test/support/traffic/garbage.js';
-import { describeMachine, machineLine } from '../machine.js';
+import { describeMachine, formatMachineSummary } from '../machine.js';
 import { percentile } from '../report/statistics.js';
 import { RunningController } from './controller.js';
 import {
-  addressIn,
+  benchPodAddress,
   NAMESPACES,
   namespaceObject,
   POD_PORTS,
@@ -67,7 +67,7 @@ const { values } = parseProgramOptions({
  * API.
  */
 function addressOf(index: number): string {
-  if (index < 2) return addressIn(index, 0);
+  if (index < 2) return benchPodAddress(index, 0);
   return `10.32.${3 + (index >> 7)}.${1 + (index & 127)}`;
 }
 
@@ -212,7 +212,7 @@ const cell = (value: number | null, digits = 0): string =>
   (value === null ? '–' : value.toFixed(digits)).padStart(11);
 
 const rows: Row[] = [];
-console.log(machineLine(describeMachine(), new Date().toISOString().slice(0, 10)));
+console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
 console.log(
   `${PODS} pods; change latency in ms, round trip and connect time in µs, router RSS in MB`,
 );

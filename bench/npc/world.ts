@@ -11,7 +11,7 @@ export const POD_PORTS = [8080, 9090] as const;
 /**
  * Returns the IP address of a pod, given the index of its network namespace and its index there.
  */
-export const addressIn = (netnsIndex: number, pod: number): string =>
+export const benchPodAddress = (netnsIndex: number, pod: number): string =>
   `10.32.${netnsIndex + 1}.${pod + 1}`;
 
 export const NAMESPACES = 10;

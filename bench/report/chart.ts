@@ -1,8 +1,8 @@
 /** Renders the median results as bar charts in a single SVG file. */
-import { MEASURES, type MeasureKey, mediansOf, type Sample } from '../sample.js';
-import type { System, SystemGroup } from '../system.js';
+import { BENCH_METRICS, type BenchMetricKey, type BenchSample, computeMedians } from '../sample.js';
+import type { BenchmarkedSystem, SystemGroup } from '../system.js';
 
-const CHARTED: readonly MeasureKey[] = ['tcp1Mbps', 'smallFps', 'floodMeanMs', 'cpuPerGb'];
+const CHARTED: readonly BenchMetricKey[] = ['tcp1Mbps', 'smallFps', 'floodMeanMs', 'cpuPerGb'];
 const WIDTH = 760;
 const LABEL_WIDTH = 290;
 const BAR_SPACE = WIDTH - LABEL_WIDTH - 110;
@@ -15,7 +15,7 @@ const COLOURS: Readonly<Record<SystemGroup, string>> = {
   ours: '#d9662c',
 };
 
-type Charted = Pick<System, 'id' | 'label' | 'group'>;
+type Charted = Pick<BenchmarkedSystem, 'id' | 'label' | 'group'>;
 
 export function escapeXml(text: string): string {
   const names: Record<string, string> = { '&': '&amp;', '<': '&lt;', '>': '&gt;', '"': '&quot;' };
@@ -26,13 +26,13 @@ const text = (x: number, y: number, content: string, extra = ''): string =>
   `<text x="${x}" y="${y}"${extra}>${escapeXml(content)}</text>`;
 
 function panel(
-  samples: readonly Sample[],
+  samples: readonly BenchSample[],
   systems: readonly Charted[],
-  key: MeasureKey,
+  key: BenchMetricKey,
   top: number,
 ): string {
-  const { label, unit, digits, better } = MEASURES[key];
-  const values = systems.map(({ id }) => mediansOf(samples, id)[key]);
+  const { label, unit, digits, better } = BENCH_METRICS[key];
+  const values = systems.map(({ id }) => computeMedians(samples, id)[key]);
   const largest = Math.max(...values.map((value) => value ?? 0), Number.MIN_VALUE);
   const title = `${label}, ${unit} (${better === 'more' ? 'higher' : 'lower'} is better)`;
   const parts = [text(0, top + 22, title, ' font-weight="bold"')];
@@ -54,7 +54,7 @@ function panel(
 
 /** Returns the charts as an SVG document, with `caption` printed below them. */
 export function drawChart(
-  samples: readonly Sample[],
+  samples: readonly BenchSample[],
   systems: readonly Charted[],
   caption: string,
 ): string {

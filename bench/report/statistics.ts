@@ -14,6 +14,6 @@ export function percentile(values: readonly number[], percent: number): number |
 }
 
 /** Returns the finite values, dropping nulls and NaNs. */
-export function present(values: readonly (number | null)[]): number[] {
+export function finiteValues(values: readonly (number | null)[]): number[] {
   return values.filter((value): value is number => value !== null && Number.isFinite(value));
 }

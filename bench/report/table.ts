@@ -1,13 +1,19 @@
 /** Formats benchmark results as text tables of measurements, ratios and targets. */
-import { MEASURES, type MeasureKey, mediansOf, type Release, type Sample } from '../sample.js';
-import type { System } from '../system.js';
-import { ratioToField, ratioToVxlan, type Target } from './targets.js';
+import {
+  BENCH_METRICS,
+  type BenchMetricKey,
+  type BenchSample,
+  type CompetitorRelease,
+  computeMedians,
+} from '../sample.js';
+import type { BenchmarkedSystem } from '../system.js';
+import { type PerformanceTarget, ratioToBestCompetitor, ratioToVxlan } from './targets.js';
 
-const PERFORMANCE: readonly MeasureKey[] = [
+const PERFORMANCE: readonly BenchMetricKey[] = [
   ...(['tcp1Mbps', 'tcp4Mbps', 'smallFps', 'largeFps', 'quicMbps'] as const),
   ...(['smallLossPercent', 'largeLossPercent'] as const),
 ];
-const COST: readonly MeasureKey[] = [
+const COST: readonly BenchMetricKey[] = [
   ...([
     'floodMeanMs',
     'pingP50Ms',
@@ -38,19 +44,19 @@ export function alignColumns(rows: readonly (readonly string[])[]): string {
   return rows.map(line).join('\n');
 }
 
-type Labelled = Pick<System, 'id' | 'label'>;
+type Labelled = Pick<BenchmarkedSystem, 'id' | 'label'>;
 
 function figures(
-  samples: readonly Sample[],
+  samples: readonly BenchSample[],
   systems: readonly Labelled[],
-  keys: readonly MeasureKey[],
+  keys: readonly BenchMetricKey[],
 ): string {
   const rows = systems.map(({ id, label }) => {
-    const medians = mediansOf(samples, id);
-    return [label, ...keys.map((key) => formatValue(medians[key], MEASURES[key].digits))];
+    const medians = computeMedians(samples, id);
+    return [label, ...keys.map((key) => formatValue(medians[key], BENCH_METRICS[key].digits))];
   });
-  const heads = ['median of all rounds', ...keys.map((key) => MEASURES[key].label)];
-  const units = ['', ...keys.map((key) => MEASURES[key].unit)];
+  const heads = ['median of all rounds', ...keys.map((key) => BENCH_METRICS[key].label)];
+  const units = ['', ...keys.map((key) => BENCH_METRICS[key].unit)];
   return alignColumns([heads, units, ...rows]);
 }
 
@@ -58,14 +64,14 @@ function figures(
  * Formats the results relative to VXLAN and to the best competitor. Ratios depend less on the
  * machine than absolute values do.
  */
-function ratios(samples: readonly Sample[], systems: readonly Labelled[]): string {
+function ratios(samples: readonly BenchSample[], systems: readonly Labelled[]): string {
   const rows = systems.map(({ id, label }) => [
     label,
     formatValue(ratioToVxlan(samples, id, 'tcp1Mbps'), 2),
-    formatValue(ratioToField(samples, id, 'tcp1Mbps', 'more'), 2),
+    formatValue(ratioToBestCompetitor(samples, id, 'tcp1Mbps', 'more'), 2),
     formatValue(ratioToVxlan(samples, id, 'smallFps'), 2),
-    formatValue(ratioToField(samples, id, 'smallFps', 'more'), 2),
-    formatValue(ratioToField(samples, id, 'floodMeanMs', 'less'), 2),
+    formatValue(ratioToBestCompetitor(samples, id, 'smallFps', 'more'), 2),
+    formatValue(ratioToBestCompetitor(samples, id, 'floodMeanMs', 'less'), 2),
   ]);
   const heads = [
     'ratio',
@@ -77,7 +83,7 @@ function ratios(samples: readonly Sample[], systems: readonly Labelled[]): strin
   return alignColumns([[...heads, 'ping / best competitor'], ...rows]);
 }
 
-export function formatTargets(targets: readonly Target[]): string {
+export function formatTargets(targets: readonly PerformanceTarget[]): string {
   const verdict = { true: 'reached', false: 'NOT REACHED', null: 'not measured' } as const;
   const rows = targets.map(({ what, wanted, value, digits, reached }) => [
     what,
@@ -92,7 +98,10 @@ export function formatTargets(targets: readonly Target[]): string {
  * Describes which version of a competitor is measured, with the reason if it is not the newest
  * release.
  */
-export function formatRelease(id: string, { version, origin, fallbackReason }: Release): string {
+export function formatRelease(
+  id: string,
+  { version, origin, fallbackReason }: CompetitorRelease,
+): string {
   const name = `${id} ${version ?? '(unknown version)'}`;
   const from = origin === 'source' ? 'built from source' : "the distribution's package";
   return fallbackReason === null
@@ -101,14 +110,17 @@ export function formatRelease(id: string, { version, origin, fallbackReason }: R
 }
 
 /** Adds the version to a competitor's label in tables and charts, and marks a fallback. */
-export function labelWithRelease(label: string, { version, fallbackReason }: Release): string {
+export function labelWithRelease(
+  label: string,
+  { version, fallbackReason }: CompetitorRelease,
+): string {
   return `${label}, ${version ?? 'unknown version'}${fallbackReason === null ? '' : ' (fallback)'}`;
 }
 
 /** Lists the measured version of each competitor, with the notes of its samples. */
 export function formatReleases(
-  releases: Readonly<Record<string, Release>>,
-  samples: readonly Sample[],
+  releases: Readonly<Record<string, CompetitorRelease>>,
+  samples: readonly BenchSample[],
 ): string[] {
   return Object.entries(releases).flatMap(([id, release]) => {
     const notes = samples.flatMap((sample) => (sample.system === id ? sample.notes : []));
@@ -117,9 +129,9 @@ export function formatReleases(
 }
 
 export function formatResults(
-  samples: readonly Sample[],
+  samples: readonly BenchSample[],
   systems: readonly Labelled[],
-  targets: readonly Target[],
+  targets: readonly PerformanceTarget[],
 ): string {
   const measured = systems.filter(({ id }) => samples.some(({ system }) => system === id));
   const parts = [formatTargets(targets)];

@@ -2,13 +2,13 @@
  * Defines the project's performance targets. Most are ratios within one run, because absolute
  * results depend on the machine. Each ratio is computed per round, and the median is reported.
  */
-import type { MeasureKey, Sample } from '../sample.js';
-import { median, present } from './statistics.js';
+import type { BenchMetricKey, BenchSample } from '../sample.js';
+import { finiteValues, median } from './statistics.js';
 
 /** The userspace overlays that Weave Net is compared with. */
-export const FIELD = ['tinc', 'openvpn', 'vpncloud', 'nebula', 'wireguard-go'] as const;
+export const COMPETITOR_IDS = ['tinc', 'openvpn', 'vpncloud', 'nebula', 'wireguard-go'] as const;
 
-export interface Target {
+export interface PerformanceTarget {
   readonly what: string;
   /** The threshold as text, such as `at least 0.42`. */
   readonly wanted: string;
@@ -19,15 +19,18 @@ export interface Target {
 }
 
 /** The microbenchmark results that have targets. A value is null if it was not measured. */
-export interface MicroFigures {
+export interface MicrobenchmarkResults {
   readonly heapMbPerMillionFrames: number | null;
   readonly residentMbHundredPeers: number | null;
 }
 
-type Denominator = (round: readonly Sample[], key: MeasureKey) => number | null;
+type Denominator = (round: readonly BenchSample[], key: BenchMetricKey) => number | null;
 
-const figureOf = (round: readonly Sample[], system: string, key: MeasureKey): number | null =>
-  round.find((sample) => sample.system === system)?.values[key] ?? null;
+const figureOf = (
+  round: readonly BenchSample[],
+  system: string,
+  key: BenchMetricKey,
+): number | null => round.find((sample) => sample.system === system)?.values[key] ?? null;
 
 const of =
   (system: string): Denominator =>
@@ -38,16 +41,16 @@ const of =
 const bestCompetitor =
   (better: 'more' | 'less'): Denominator =>
   (round, key) => {
-    const values = present(FIELD.map((system) => figureOf(round, system, key)));
+    const values = finiteValues(COMPETITOR_IDS.map((system) => figureOf(round, system, key)));
     if (values.length === 0) return null;
     return better === 'more' ? Math.max(...values) : Math.min(...values);
   };
 
 /** Returns the median of the per-round ratios, or null if no round has both values. */
 export function medianRatio(
-  samples: readonly Sample[],
+  samples: readonly BenchSample[],
   system: string,
-  key: MeasureKey,
+  key: BenchMetricKey,
   denominator: Denominator,
 ): number | null {
   const rounds = [...new Set(samples.map((sample) => sample.round))];
@@ -56,25 +59,28 @@ export function medianRatio(
     const [top, bottom] = [figureOf(round, system, key), denominator(round, key)];
     return top === null || bottom === null || bottom === 0 ? null : top / bottom;
   });
-  return median(present(ratios));
+  return median(finiteValues(ratios));
 }
 
 export const ratioTo = (
-  samples: readonly Sample[],
+  samples: readonly BenchSample[],
   system: string,
-  key: MeasureKey,
+  key: BenchMetricKey,
   other: string,
 ) => medianRatio(samples, system, key, of(other));
-export const ratioToVxlan = (samples: readonly Sample[], system: string, key: MeasureKey) =>
-  ratioTo(samples, system, key, 'vxlan');
-export const ratioToField = (
-  samples: readonly Sample[],
+export const ratioToVxlan = (
+  samples: readonly BenchSample[],
   system: string,
-  key: MeasureKey,
+  key: BenchMetricKey,
+) => ratioTo(samples, system, key, 'vxlan');
+export const ratioToBestCompetitor = (
+  samples: readonly BenchSample[],
+  system: string,
+  key: BenchMetricKey,
   better: 'more' | 'less',
 ) => medianRatio(samples, system, key, bestCompetitor(better));
 
-const atLeast = (what: string, limit: number, value: number | null): Target => ({
+const atLeast = (what: string, limit: number, value: number | null): PerformanceTarget => ({
   what,
   value,
   digits: 2,
@@ -82,7 +88,7 @@ const atLeast = (what: string, limit: number, value: number | null): Target => (
   reached: value === null ? null : value >= limit,
 });
 
-const atMost = (what: string, limit: number, value: number | null): Target => ({
+const atMost = (what: string, limit: number, value: number | null): PerformanceTarget => ({
   what,
   value,
   digits: 2,
@@ -90,7 +96,12 @@ const atMost = (what: string, limit: number, value: number | null): Target => ({
   reached: value === null ? null : value <= limit,
 });
 
-const below = (what: string, limit: number, value: number | null, digits: number): Target => ({
+const below = (
+  what: string,
+  limit: number,
+  value: number | null,
+  digits: number,
+): PerformanceTarget => ({
   what,
   value,
   digits,
@@ -99,21 +110,24 @@ const below = (what: string, limit: number, value: number | null, digits: number
 });
 
 /** Returns the highest median among all Weave Net variants, or null if none was measured. */
-function worstWeaveResult(samples: readonly Sample[], key: MeasureKey): number | null {
+function worstWeaveResult(samples: readonly BenchSample[], key: BenchMetricKey): number | null {
   const ours = [...new Set(samples.map(({ system }) => system))].filter((system) =>
     system.startsWith('ours'),
   );
   const medians = ours.map((system) =>
-    median(present(samples.filter((s) => s.system === system).map((s) => s.values[key]))),
+    median(finiteValues(samples.filter((s) => s.system === system).map((s) => s.values[key]))),
   );
-  const values = present(medians);
+  const values = finiteValues(medians);
   return values.length === 0 ? null : Math.max(...values);
 }
 
-export function targetsOf(samples: readonly Sample[], micro: MicroFigures): Target[] {
-  const flood = ratioToField(samples, 'ours-aes', 'floodMeanMs', 'less');
-  const toBestCompetitor = (system: string, key: MeasureKey) =>
-    ratioToField(samples, system, key, 'more');
+export function evaluatePerformanceTargets(
+  samples: readonly BenchSample[],
+  micro: MicrobenchmarkResults,
+): PerformanceTarget[] {
+  const flood = ratioToBestCompetitor(samples, 'ours-aes', 'floodMeanMs', 'less');
+  const toBestCompetitor = (system: string, key: BenchMetricKey) =>
+    ratioToBestCompetitor(samples, system, key, 'more');
   return [
     atLeast('AES, TCP 1 stream / VXLAN', 0.42, ratioToVxlan(samples, 'ours-aes', 'tcp1Mbps')),
     atLeast('AES, TCP 1 stream / best competitor', 2, toBestCompetitor('ours-aes', 'tcp1Mbps')),

@@ -1,9 +1,9 @@
 /** Plots each metric against the number of hosts, as log-log charts in a single SVG file. */
 import { escapeXml } from '../report/chart.js';
-import { FIGURES, type Figure } from './figures.js';
-import type { Growth } from './grow.js';
+import { SCALE_METRICS, type ScaleMetric } from './figures.js';
+import type { ScaleResult } from './grow.js';
 
-const CHARTED: readonly (keyof Growth)[] = [
+const CHARTED: readonly (keyof ScaleResult)[] = [
   ...(['idleBytes', 'nameBytes', 'newcomerBytes'] as const),
   ...(['oneMeshMs', 'heapBytes', 'idleCpuMs'] as const),
 ];
@@ -14,7 +14,12 @@ const PLOT = { left: 52, top: 34, width: 215, height: 130 } as const;
 const text = (x: number, y: number, content: string, extra = ''): string =>
   `<text x="${x.toFixed(1)}" y="${y.toFixed(1)}"${extra}>${escapeXml(content)}</text>`;
 
-function panel(rows: readonly Growth[], figure: Figure, left: number, top: number): string {
+function panel(
+  rows: readonly ScaleResult[],
+  figure: ScaleMetric,
+  left: number,
+  top: number,
+): string {
   const points = rows
     .map((row) => ({ x: row.hosts, y: row[figure.key] / figure.divisor }))
     .filter(({ y }) => Number.isFinite(y) && y > 0);
@@ -49,8 +54,8 @@ function panel(rows: readonly Growth[], figure: Figure, left: number, top: numbe
 }
 
 /** Returns the charts as an SVG document, with `caption` printed below them. */
-export function drawGrowth(rows: readonly Growth[], caption: string): string {
-  const figures = FIGURES.filter(({ key }) => CHARTED.includes(key));
+export function drawScaleChart(rows: readonly ScaleResult[], caption: string): string {
+  const figures = SCALE_METRICS.filter(({ key }) => CHARTED.includes(key));
   const [width, height] = [
     COLUMNS * PANEL.width,
     Math.ceil(figures.length / COLUMNS) * PANEL.height + 30,

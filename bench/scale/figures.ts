@@ -3,10 +3,10 @@
  * table.
  */
 import { alignColumns } from '../report/table.js';
-import type { Growth } from './grow.js';
+import type { ScaleResult } from './grow.js';
 
-export interface Figure {
-  readonly key: keyof Growth;
+export interface ScaleMetric {
+  readonly key: keyof ScaleResult;
   readonly label: string;
   readonly unit: string;
   /** The divisor that converts the measured value to the displayed unit. */
@@ -19,7 +19,7 @@ const seconds = { unit: 's', divisor: 1_000, digits: 1 } as const;
 const milliseconds = { unit: 'ms', divisor: 1, digits: 1 } as const;
 
 /** The table columns. Traffic, heap and CPU values are per host. */
-export const FIGURES: readonly Figure[] = [
+export const SCALE_METRICS: readonly ScaleMetric[] = [
   { key: 'hosts', label: 'hosts', unit: '', divisor: 1, digits: 0 },
   { key: 'links', label: 'links', unit: 'most', divisor: 1, digits: 0 },
   { key: 'oneMeshMs', label: 'initial convergence', ...seconds },
@@ -37,13 +37,13 @@ export const FIGURES: readonly Figure[] = [
   { key: 'startCpuMs', label: 'startup CPU', ...milliseconds },
 ];
 
-export function formatGrowth(rows: readonly Growth[]): string {
+export function formatScaleTable(rows: readonly ScaleResult[]): string {
   const figures = rows.map((row) =>
-    FIGURES.map(({ key, divisor, digits }) => (row[key] / divisor).toFixed(digits)),
+    SCALE_METRICS.map(({ key, divisor, digits }) => (row[key] / divisor).toFixed(digits)),
   );
   return alignColumns([
-    FIGURES.map(({ label }) => label),
-    FIGURES.map(({ unit }) => unit),
+    SCALE_METRICS.map(({ label }) => label),
+    SCALE_METRICS.map(({ unit }) => unit),
     ...figures,
   ]);
 }

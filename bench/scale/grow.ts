@@ -5,7 +5,7 @@
  */
 import { utf8 } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Names } from '../../dns/names.js';
+import type { NameRegistry } from '../../dns/names.js';
 import { addNames, SimAllocator } from '../../test/sim/world/machines.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 import { SimNetwork } from '../../test/sim/world/sim-network.js';
@@ -33,7 +33,7 @@ const PARTITION_MS = 2 * MINUTE_MS;
 const LOSS = 0.05;
 const PASSWORD = utf8('wfvAwt7sj');
 
-export interface Growth {
+export interface ScaleResult {
   readonly hosts: number;
   /** The largest number of connections on any host. */
   readonly links: number;
@@ -65,7 +65,7 @@ export interface Growth {
   readonly startCpuMs: number;
 }
 
-export interface GrowthModules {
+export interface GrowthDeps {
   /** Runs the garbage collector and returns the heap usage in bytes. */
   readonly heapUsed: () => number;
   /** Returns the CPU time of this process in milliseconds. */
@@ -74,7 +74,7 @@ export interface GrowthModules {
   readonly onProgress: (done: string) => void;
 }
 
-export interface GrowthOptions {
+export interface ScaleOptions {
   readonly hosts: number;
   readonly seed: number;
   /**
@@ -86,7 +86,7 @@ export interface GrowthOptions {
 
 interface Host {
   readonly node: SimNode;
-  readonly names: Names;
+  readonly names: NameRegistry;
   /** The host's IP allocator, or null if the host only relays IPAM gossip. */
   readonly allocator: SimAllocator | null;
 }
@@ -97,7 +97,7 @@ class ScaleSimulation {
   idleBytesPerMs = 0;
   readonly #allocates: boolean;
 
-  constructor({ seed, allocates }: GrowthOptions) {
+  constructor({ seed, allocates }: ScaleOptions) {
     this.#allocates = allocates;
     const random = new SeededRandom(seed);
     const latency = { minLatencyMs: 0.2, maxLatencyMs: 0.8 };
@@ -165,9 +165,9 @@ class ScaleSimulation {
 const seconds = (ms: number): string => `${(ms / 1000).toFixed(1)} s`;
 const kilobytes = (bytes: number): string => `${(bytes / 1000).toFixed(1)} KB`;
 
-export function grow(options: GrowthOptions, modules: GrowthModules): Growth {
+export function runScaleSimulation(options: ScaleOptions, deps: GrowthDeps): ScaleResult {
   const { hosts: count } = options;
-  const { cpuMs, heapUsed, onProgress } = modules;
+  const { cpuMs, heapUsed, onProgress } = deps;
   const heapBefore = heapUsed();
   const cpuBefore = cpuMs();
   const simulation = new ScaleSimulation(options);

@@ -18,7 +18,7 @@ import type { ClusterNode } from '../../test/support/cluster/node.js';
 import { requirePrograms } from '../../test/support/cluster/programs.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { seededRandom } from '../../test/support/topology.js';
-import { EVENTS, LivingCluster, OFF } from './living-cluster.js';
+import { CLUSTER_LIFECYCLE_EVENTS, ClusterSoakTest, POWER_OFF_EVENTS } from './living-cluster.js';
 
 /** Router logs are printed for any outage longer than this. */
 const EXPLAINED_MS = 1000;
@@ -27,7 +27,7 @@ const { values } = parseProgramOptions({
   options: {
     minutes: { type: 'string', default: '60' },
     seed: { type: 'string', default: '1' },
-    only: { type: 'string', default: Object.keys(EVENTS).join() },
+    only: { type: 'string', default: Object.keys(CLUSTER_LIFECYCLE_EVENTS).join() },
     limit: { type: 'string', default: '3000' },
     rest: { type: 'string', default: '5' },
   },
@@ -36,12 +36,12 @@ const [minutes = 0, seed = 0, limitMs = 0, restSeconds = 0] = [
   ...[values.minutes, values.seed, values.limit, values.rest],
 ].map(Number);
 const chosen = values.only.split(',');
-const unknown = chosen.find((name) => !Object.hasOwn(EVENTS, name));
+const unknown = chosen.find((name) => !Object.hasOwn(CLUSTER_LIFECYCLE_EVENTS, name));
 const isValid = minutes > 0 && Number.isInteger(seed) && limitMs > 0 && restSeconds >= 0;
 if (!isValid || unknown !== undefined) {
   console.error(
     'usage: soak cluster [--minutes N] [--seed N] [--only EVENT,…] [--limit MS] [--rest SECONDS]; ' +
-      `events: ${Object.keys(EVENTS).join(' ')}`,
+      `events: ${Object.keys(CLUSTER_LIFECYCLE_EVENTS).join(' ')}`,
   );
   process.exit(2);
 }
@@ -54,7 +54,7 @@ if (programs === null) process.exit(2);
 
 const lab = new Lab();
 try {
-  const life = await LivingCluster.start(await Cluster.start(lab, programs, { nodes: 2 }));
+  const life = await ClusterSoakTest.start(await Cluster.start(lab, programs, { nodes: 2 }));
   const random = seededRandom(seed);
   const pick = <T>(items: readonly T[]): T => items[Math.floor(random.float() * items.length)] as T;
   const startedMs = performance.now();
@@ -65,7 +65,7 @@ try {
     const event = chosen[round] ?? pick(chosen);
     const node = pick(life.cluster.nodes) as ClusterNode;
     const result = await life.run(event, node, () => random.float());
-    const isLate = result.pauseMs > limitMs && !OFF.has(event);
+    const isLate = result.pauseMs > limitMs && !POWER_OFF_EVENTS.has(event);
     faults += result.faults.length + (isLate ? 1 : 0);
     const { count, ms } = longest.get(event) ?? { count: 0, ms: 0 };
     longest.set(event, { count: count + 1, ms: Math.max(ms, result.pauseMs) });
@@ -73,7 +73,7 @@ try {
     const load = (loadavg()[0] ?? 0).toFixed(0);
     const pause = `traffic interrupted for ${result.pauseMs} ms, load average ${load}`;
     console.log(`${at} s  ${event} on ${node.name}: ${pause}`);
-    if (result.pauseMs > EXPLAINED_MS && !OFF.has(event)) {
+    if (result.pauseMs > EXPLAINED_MS && !POWER_OFF_EVENTS.has(event)) {
       for (const line of result.log) console.log(`         ${line}`);
     }
     for (const fault of result.faults) console.log(`FAILED   ${fault}`);

@@ -12,7 +12,7 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { PASSWORD } from '../../test/support/e2e.js';
-import { hostsAtHome } from '../../test/support/lab/homes.js';
+import { hostsBehindNat } from '../../test/support/lab/homes.js';
 import type { Host } from '../../test/support/lab/host.js';
 import { Lab } from '../../test/support/lab/lab.js';
 import { Workload } from '../../test/support/lab/workload.js';
@@ -87,7 +87,7 @@ async function relayedFrames(host: Host): Promise<number> {
 
 const lab = new Lab();
 try {
-  const { open, homes } = hostsAtHome(lab, Array(homeCount).fill('strict'), hostsEach);
+  const { open, homes } = hostsBehindNat(lab, Array(homeCount).fill('strict'), hostsEach);
   const [relay] = open;
   const hosts = homes.flatMap((home) => home.hosts);
   const pairs = sum(hosts.map((_, i) => peersOf(hosts, i).length));

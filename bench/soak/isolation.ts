@@ -7,7 +7,7 @@
  */
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { Lab } from '../../test/support/lab/lab.js';
-import { searchWays } from '../../test/support/policies/kernel/frame-search.js';
+import { fuzzPolicyBypass } from '../../test/support/policies/kernel/frame-search.js';
 import { PolicyRouters } from '../../test/support/policies/kernel/routers.js';
 
 const { values } = parseProgramOptions({
@@ -25,7 +25,7 @@ if (!(frames >= 1) || !Number.isInteger(seed)) {
 const lab = new Lab();
 try {
   const routers = await PolicyRouters.start(lab);
-  const result = await searchWays(routers, { frames, seed }, (line) => console.log(line));
+  const result = await fuzzPolicyBypass(routers, { frames, seed }, (line) => console.log(line));
   for (const fault of result.faults) console.log(`FAILED ${fault}`);
   console.log(`${result.sent} frames sent, ${result.arrived} legitimate packets delivered`);
   const passed = result.faults.length === 0 && result.arrived > 0;

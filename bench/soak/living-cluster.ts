@@ -39,9 +39,9 @@ export interface EventResult {
 }
 
 /** Applies one lifecycle event. `random` returns a number between 0 and 1. */
-type Event = (life: LivingCluster, node: ClusterNode, random: () => number) => Promise<void>;
+type Event = (life: ClusterSoakTest, node: ClusterNode, random: () => number) => Promise<void>;
 
-export const EVENTS: Readonly<Record<string, Event>> = {
+export const CLUSTER_LIFECYCLE_EVENTS: Readonly<Record<string, Event>> = {
   quiet: async () => {
     await holdFor(10_000);
   },
@@ -90,9 +90,9 @@ export const EVENTS: Readonly<Record<string, Event>> = {
  * Events that power off a node. The ping streams must be restarted afterwards, and pod IPs may
  * change.
  */
-export const OFF: ReadonlySet<string> = new Set(['reboot', 'replace']);
+export const POWER_OFF_EVENTS: ReadonlySet<string> = new Set(['reboot', 'replace']);
 
-export class LivingCluster {
+export class ClusterSoakTest {
   readonly cluster: Cluster;
   #streams: readonly PingStream[] = [];
   /** A ping to the isolated pod, which must never get a reply. */
@@ -104,11 +104,11 @@ export class LivingCluster {
   }
 
   /** Installs Weave Net and starts the test pods on both nodes. */
-  static async start(cluster: Cluster): Promise<LivingCluster> {
+  static async start(cluster: Cluster): Promise<ClusterSoakTest> {
     await cluster.apply(manifestText('base/weave-net.yaml'));
     await cluster.waitRollout();
     await cluster.apply([isolation('alone', 'alone'), isolation('others', 'many'), deployment()]);
-    const life = new LivingCluster(cluster);
+    const life = new ClusterSoakTest(cluster);
     await life.startPods();
     await life.#startStreams();
     return life;
@@ -123,8 +123,8 @@ export class LivingCluster {
 
   async run(event: string, node: ClusterNode, random: () => number): Promise<EventResult> {
     const startedAtMs = Date.now();
-    await EVENTS[event]?.(this, node, random);
-    if (OFF.has(event)) await this.#startStreams();
+    await CLUSTER_LIFECYCLE_EVENTS[event]?.(this, node, random);
+    if (POWER_OFF_EVENTS.has(event)) await this.#startStreams();
     await this.#waitForReplies();
     const pauses = this.#streams.map((stream) => stream.longestPause(startedAtMs - MARGIN_MS));
     const longest = pauses.reduce((a, b) => (b.ms > a.ms ? b : a));

@@ -1,6 +1,6 @@
 /** Evaluates the results of the network policy churn test. */
 import type { ChurnResult } from '../npc/churn.js';
-import type { Finding } from './verdict.js';
+import type { SoakCheckResult } from './verdict.js';
 
 /**
  * The fraction of allowed probes that may fail, because a busy machine occasionally drops a SYN.
@@ -8,7 +8,7 @@ import type { Finding } from './verdict.js';
 const REFUSED_SHARE = 0.01;
 const MIN_TRIES = 20;
 
-export function judgeChurn(result: ChurnResult): Finding[] {
+export function evaluateChurnResult(result: ChurnResult): SoakCheckResult[] {
   const { late, allowed, refused, differences, comparisons, holdsOpened, holdsOpen } = result;
   const forbidden = result.tries - result.succeeded;
   return [

@@ -7,8 +7,8 @@
  */
 import { parseProgramOptions } from '../../core/io/program-options.js';
 import { Lab } from '../../test/support/lab/lab.js';
-import { Churn } from '../npc/churn.js';
-import { judgeChurn } from './npc-verdict.js';
+import { PolicyChurnTest } from '../npc/churn.js';
+import { evaluateChurnResult } from './npc-verdict.js';
 
 const { values } = parseProgramOptions({
   options: {
@@ -29,14 +29,14 @@ if (!(seconds >= 1) || !Number.isInteger(seed) || !(rate > 0)) {
 
 const lab = new Lab();
 try {
-  const churn = await Churn.start(lab, {
-    homes: 8,
-    podsPerHome: 25,
+  const churn = await PolicyChurnTest.start(lab, {
+    netnsCount: 8,
+    podsPerNetns: 25,
     policies: 100,
     changesPerSecond: rate,
-    stretchSeconds: 10,
+    compareIntervalSeconds: 10,
     seconds,
-    holds: 60,
+    longLivedConnections: 60,
     graceMs: 1000,
     seed,
   });
@@ -46,7 +46,7 @@ try {
     console.log(`${at} s  ${line}`);
   });
   for (const line of [...result.late, ...result.differences].slice(0, 20)) console.log(line);
-  const findings = judgeChurn(result);
+  const findings = evaluateChurnResult(result);
   for (const { what, ok, detail } of findings) {
     console.log(`${ok ? 'ok    ' : 'FAILED'} ${what}: ${detail}`);
   }

@@ -8,15 +8,15 @@
  *    w1 10.40.0.1 ── [h1] ══ 1% loss, 2% reordering ══ [h2] ── 10.40.0.2 w2
  */
 import { parseProgramOptions } from '../../core/io/program-options.js';
-import { attachOneEach, PASSWORD, startMesh } from '../../test/support/e2e.js';
+import { attachWorkloadPerHost, PASSWORD, startMesh } from '../../test/support/e2e.js';
 import { Lab } from '../../test/support/lab/lab.js';
-import { badlyCabledHosts } from '../../test/support/lab/topologies.js';
+import { hostsOnLossyLink } from '../../test/support/lab/topologies.js';
 import type { Workload } from '../../test/support/lab/workload.js';
 import {
-  BAD_CABLE,
   CIPHERS,
   dataPlaneOf,
   ENGINES,
+  LOSSY_LINK_RATES,
   type Transfer,
   transfer,
   transferLimitMs,
@@ -62,10 +62,10 @@ function transferError({ sent, received }: Transfer): string | null {
 /** Runs the transfers with one cipher and data path variant, and returns the error messages. */
 async function run(lab: Lab, cipher: string, engine: string): Promise<string[]> {
   const { sealed, args } = CIPHERS[cipher] as (typeof CIPHERS)[string];
-  const hosts = await badlyCabledHosts(lab, { seed: Number(values.seed), ...BAD_CABLE });
+  const hosts = await hostsOnLossyLink(lab, { seed: Number(values.seed), ...LOSSY_LINK_RATES });
   const password = sealed ? { password: PASSWORD } : {};
   await startMesh(hosts, { ...password, args: [...args, ...(ENGINES[engine] ?? [])] });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('the first ping reply', 60_000, () => w1.reaches(w2.address));
   const options = { port: PORT, bytes, limitMs: transferLimitMs(bytes) };
   const streams = await Promise.all([transfer(w1, w2, options), transfer(w2, w1, options)]);
@@ -79,11 +79,11 @@ async function run(lab: Lab, cipher: string, engine: string): Promise<string[]> 
     if (fault !== null) faults.push(`${direction}: ${fault}`);
   }
   for (const host of hosts) {
-    const { Drops, KeyChanges } = await dataPlaneOf(host);
+    const { Drops, Rekeys } = await dataPlaneOf(host);
     const counts = FAULT_DROPS.map((name) => [name, Drops[name] ?? 0] as const);
     const found = counts.filter(([, count]) => count > 0).map((entry) => entry.join(' '));
     const faultText = found.join(', ') || 'no errors';
-    console.log(`  ${host.label}  ${KeyChanges} rekeys, ${faultText}`);
+    console.log(`  ${host.label}  ${Rekeys} rekeys, ${faultText}`);
     faults.push(...found.map((text) => `${host.label}: ${text}`));
     if (!host.router?.running()) faults.push(`the router on ${host.label} exited unexpectedly`);
   }

@@ -19,7 +19,7 @@ export interface SoakSample {
   readonly established: number;
 }
 
-export interface Finding {
+export interface SoakCheckResult {
   readonly what: string;
   readonly ok: boolean;
   readonly detail: string;
@@ -39,7 +39,7 @@ const MIN_SAMPLES = 6;
 /** Counters that must increase between samples. Otherwise the data plane loop has stalled. */
 const PROGRESS_COUNTERS = ['rounds', 'tapReads', 'tapWrites', 'datagramsReceived'] as const;
 
-export function judge(samples: readonly SoakSample[]): Finding[] {
+export function evaluateSoakSamples(samples: readonly SoakSample[]): SoakCheckResult[] {
   if (samples.length < MIN_SAMPLES) {
     const detail = `only ${samples.length} samples were collected, but at least ${MIN_SAMPLES} are required`;
     return [{ what: 'samples', ok: false, detail }];
@@ -47,7 +47,7 @@ export function judge(samples: readonly SoakSample[]): Finding[] {
   const total = (samples.at(-1) as SoakSample).seconds;
   const warm = samples.filter(({ seconds }) => seconds >= total * WARM_UP_SHARE);
   return [
-    judgeMemory(warm, total < LONG_RUN_SECONDS ? GROWTH_MB.short : GROWTH_MB.long),
+    checkMemoryGrowth(warm, total < LONG_RUN_SECONDS ? GROWTH_MB.short : GROWTH_MB.long),
     checkDescriptors(warm),
     checkProgress(samples),
     checkErrorCounters(samples.at(-1) as SoakSample),
@@ -59,10 +59,10 @@ export function judge(samples: readonly SoakSample[]): Finding[] {
  * Checks that memory grew by no more than the noise or `allowedGrowthMb`, whichever is larger.
  * Requires at least three samples, taken after the warm-up.
  */
-export function judgeMemory(
+export function checkMemoryGrowth(
   samples: readonly Pick<SoakSample, 'seconds' | 'residentMb'>[],
   allowedGrowthMb: number,
-): Finding {
+): SoakCheckResult {
   const fit = fitLine(samples.map(({ seconds, residentMb }) => [seconds, residentMb] as const));
   const span = (samples.at(-1)?.seconds ?? 0) - (samples[0]?.seconds ?? 0);
   const growth = fit.slope * span;
@@ -79,7 +79,7 @@ export function judgeMemory(
  * Checks for file descriptor leaks by comparing the minimum count in each half of the run. Using
  * the minimum ignores descriptors that are briefly open for API requests or reconnections.
  */
-function checkDescriptors(warm: readonly SoakSample[]): Finding {
+function checkDescriptors(warm: readonly SoakSample[]): SoakCheckResult {
   const middle = warm.length >> 1;
   const least = (part: readonly SoakSample[]): number =>
     Math.min(...part.map(({ descriptors }) => descriptors));
@@ -87,7 +87,7 @@ function checkDescriptors(warm: readonly SoakSample[]): Finding {
   return { what: 'no file descriptor leaks', ok: last <= first, detail: `${first} → ${last}` };
 }
 
-function checkProgress(samples: readonly SoakSample[]): Finding {
+function checkProgress(samples: readonly SoakSample[]): SoakCheckResult {
   for (let i = 1; i < samples.length; i++) {
     const [before, after] = [samples[i - 1] as SoakSample, samples[i] as SoakSample];
     const stuck = PROGRESS_COUNTERS.find((counter) => after[counter] <= before[counter]);
@@ -101,13 +101,13 @@ function checkProgress(samples: readonly SoakSample[]): Finding {
   return { what: 'no data plane stalls', ok: true, detail };
 }
 
-function checkErrorCounters(last: SoakSample): Finding {
+function checkErrorCounters(last: SoakSample): SoakCheckResult {
   const found = Object.entries(last.faults).filter(([, count]) => count > 0);
   const detail = found.map(([name, count]) => `${name} ${count}`).join(', ') || 'none';
   return { what: 'no data plane errors', ok: found.length === 0, detail };
 }
 
-function checkConnections(samples: readonly SoakSample[]): Finding {
+function checkConnections(samples: readonly SoakSample[]): SoakCheckResult {
   const lost = samples.filter(({ established }) => established === 0).length;
   return {
     what: 'the connection stays up',

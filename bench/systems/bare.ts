@@ -1,7 +1,7 @@
 /** A baseline without an overlay: traffic crosses the veth pair directly, at the workload MTU. */
-import type { System } from '../system.js';
+import type { BenchmarkedSystem } from '../system.js';
 
-export const bare: System = {
+export const bareVeth: BenchmarkedSystem = {
   id: 'veth',
   label: 'bare veth, no overlay',
   group: 'baseline',

@@ -7,8 +7,8 @@ import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
 import { waitFor } from '../../test/support/wait.js';
 import type { Endpoint } from '../endpoint.js';
-import type { HostSide, Setting } from '../setting.js';
-import type { System } from '../system.js';
+import type { BenchHost, BenchNetwork } from '../setting.js';
+import type { BenchmarkedSystem } from '../system.js';
 
 const DEVICE = 'nebula0';
 const PORT = 4242;
@@ -25,10 +25,11 @@ const OFFLOAD_MESSAGES = {
   'UDP GSO': /udp: GSO enabled/,
   'UDP GRO': /udp: GRO enabled/,
 };
-const tunnelAddress = (host: HostSide): string => `10.78.0.${host.index}`;
-const at = (setting: Setting, name: string): string => join(setting.keepFolder, 'nebula', name);
+const tunnelAddress = (host: BenchHost): string => `10.78.0.${host.index}`;
+const at = (setting: BenchNetwork, name: string): string =>
+  join(setting.keepFolder, 'nebula', name);
 
-function makeCertificates(setting: Setting): void {
+function makeCertificates(setting: BenchNetwork): void {
   if (existsSync(join(setting.keepFolder, 'nebula'))) return;
   mkdirSync(join(setting.keepFolder, 'nebula'), { mode: 0o700 });
   const [crt, key] = [at(setting, 'ca.crt'), at(setting, 'ca.key')];
@@ -43,7 +44,7 @@ function makeCertificates(setting: Setting): void {
   }
 }
 
-function configurationOf(setting: Setting, host: HostSide): string {
+function configurationOf(setting: BenchNetwork, host: BenchHost): string {
   const other = setting.otherOf(host);
   const any = [{ port: 'any', proto: 'any', host: 'any' }];
   // Nebula reads YAML, which is a superset of JSON.
@@ -93,7 +94,7 @@ export function describeOffloads(logs: readonly string[]): string {
   return `offloads: ${states.join(', ')}`;
 }
 
-export const nebula: System = {
+export const nebula: BenchmarkedSystem = {
   id: 'nebula',
   label: 'Nebula, AES',
   group: 'field',

@@ -7,14 +7,14 @@ import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
 import type { Endpoint } from '../endpoint.js';
-import type { HostSide, Setting } from '../setting.js';
-import type { System } from '../system.js';
+import type { BenchHost, BenchNetwork } from '../setting.js';
+import type { BenchmarkedSystem } from '../system.js';
 
 const DEVICE = 'ovpn0';
-const fileOf = (setting: Setting, host: HostSide, kind: 'key' | 'crt'): string =>
+const fileOf = (setting: BenchNetwork, host: BenchHost, kind: 'key' | 'crt'): string =>
   join(setting.keepFolder, 'openvpn', `h${host.index}.${kind}`);
 
-function makeCertificates(setting: Setting): void {
+function makeCertificates(setting: BenchNetwork): void {
   if (existsSync(join(setting.keepFolder, 'openvpn'))) return;
   mkdirSync(join(setting.keepFolder, 'openvpn'), { mode: 0o700 });
   for (const host of setting.hosts) {
@@ -26,13 +26,13 @@ function makeCertificates(setting: Setting): void {
   }
 }
 
-function fingerprintOf(setting: Setting, host: HostSide): string {
+function fingerprintOf(setting: BenchNetwork, host: BenchHost): string {
   const certificate = fileOf(setting, host, 'crt');
   const argv = ['openssl', 'x509', '-in', certificate, '-noout', '-fingerprint', '-sha256'];
   return runSync(argv).trim().split('=')[1] as string;
 }
 
-function argvOf(setting: Setting, host: HostSide): string[] {
+function argvOf(setting: BenchNetwork, host: BenchHost): string[] {
   const other = setting.otherOf(host);
   return [
     ...['openvpn', '--dev', DEVICE, '--dev-type', 'tap', '--proto', 'udp4', '--port', '1194'],
@@ -44,7 +44,7 @@ function argvOf(setting: Setting, host: HostSide): string[] {
   ];
 }
 
-export const openvpn: System = {
+export const openvpn: BenchmarkedSystem = {
   id: 'openvpn',
   label: 'OpenVPN, TAP, AES-256-GCM',
   group: 'field',

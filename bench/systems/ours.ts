@@ -8,8 +8,8 @@ import { Workload } from '../../test/support/lab/workload.js';
 import { run } from '../../test/support/shell.js';
 import { waitFor } from '../../test/support/wait.js';
 import { parseMetric } from '../measure/parse.js';
-import type { Setting } from '../setting.js';
-import type { System } from '../system.js';
+import type { BenchNetwork } from '../setting.js';
+import type { BenchmarkedSystem } from '../system.js';
 
 const MAX_REASON_CHARACTERS = 300;
 const PATH_MTU_DEADLINE_MS = 20_000;
@@ -104,7 +104,7 @@ async function loopDelayP99Ms(hosts: readonly Host[]): Promise<number | null> {
   return worst;
 }
 
-async function startVariant(setting: Setting, variant: Variant, flags: readonly string[]) {
+async function startVariant(setting: BenchNetwork, variant: Variant, flags: readonly string[]) {
   const hosts = setting.hosts.map(
     ({ index, netns, address, ipv6 }) =>
       new Host(setting.lab, index, netns, [variant.isOverIpv6 === true ? ipv6 : address]),
@@ -142,7 +142,7 @@ async function startVariant(setting: Setting, variant: Variant, flags: readonly 
   };
 }
 
-function systemOf(variant: Variant): System {
+function systemOf(variant: Variant): BenchmarkedSystem {
   let accepted: readonly string[] = [];
   return {
     id: variant.id,
@@ -163,4 +163,4 @@ function systemOf(variant: Variant): System {
   };
 }
 
-export const ours: readonly System[] = VARIANTS.map(systemOf);
+export const weaveSystems: readonly BenchmarkedSystem[] = VARIANTS.map(systemOf);

@@ -6,19 +6,19 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
 import type { Endpoint } from '../endpoint.js';
-import type { HostSide, Setting } from '../setting.js';
-import type { System } from '../system.js';
+import type { BenchHost, BenchNetwork } from '../setting.js';
+import type { BenchmarkedSystem } from '../system.js';
 
 const DEVICE = 'tinc0';
-const nameOf = (host: HostSide): string => `bench${host.index}`;
-const folderOf = (setting: Setting, host: HostSide): string =>
+const nameOf = (host: BenchHost): string => `bench${host.index}`;
+const folderOf = (setting: BenchNetwork, host: BenchHost): string =>
   join(setting.keepFolder, 'tinc', nameOf(host));
 
 /**
  * Creates each host's configuration and keys. This is done once per run because key generation is
  * slow.
  */
-function makeFolders(setting: Setting): void {
+function makeFolders(setting: BenchNetwork): void {
   if (existsSync(join(setting.keepFolder, 'tinc'))) return;
   for (const host of setting.hosts) {
     const folder = folderOf(setting, host);
@@ -38,7 +38,7 @@ function makeFolders(setting: Setting): void {
   }
 }
 
-export const tinc: System = {
+export const tinc: BenchmarkedSystem = {
   id: 'tinc',
   label: 'tinc 1.0, switch mode',
   group: 'field',

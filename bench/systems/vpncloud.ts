@@ -1,11 +1,11 @@
 /** Benchmarks VpnCloud in switch mode with its default cipher. Source: vpncloud(1). */
 import type { Endpoint } from '../endpoint.js';
-import type { System } from '../system.js';
+import type { BenchmarkedSystem } from '../system.js';
 
 const DEVICE = 'vpncloud0';
 const PORT = 3210;
 
-export const vpncloud: System = {
+export const vpncloud: BenchmarkedSystem = {
   id: 'vpncloud',
   label: 'VpnCloud, switch mode',
   group: 'field',

@@ -3,9 +3,9 @@
  * overlays.
  */
 import type { Endpoint } from '../endpoint.js';
-import type { System } from '../system.js';
+import type { BenchmarkedSystem } from '../system.js';
 
-export const vxlan: System = {
+export const vxlan: BenchmarkedSystem = {
   id: 'vxlan',
   label: 'kernel VXLAN, plaintext',
   group: 'baseline',

@@ -8,8 +8,8 @@ import { join } from 'node:path';
 import { runSync } from '../../test/support/shell.js';
 import { waitFor } from '../../test/support/wait.js';
 import type { Endpoint } from '../endpoint.js';
-import type { HostSide } from '../setting.js';
-import type { System } from '../system.js';
+import type { BenchHost } from '../setting.js';
+import type { BenchmarkedSystem } from '../system.js';
 
 const PORT = 51820;
 const CONTROL_DEADLINE_MS = 5_000;
@@ -18,9 +18,9 @@ const CONTROL_DEADLINE_MS = 5_000;
  * Returns a device name that includes the PID, because all network namespaces share the control
  * socket directory.
  */
-const deviceOf = (host: HostSide): string => `wgb${process.pid % 1_000_000}-${host.index}`;
+const deviceOf = (host: BenchHost): string => `wgb${process.pid % 1_000_000}-${host.index}`;
 
-export const wireguardGo: System = {
+export const wireguardGo: BenchmarkedSystem = {
   id: 'wireguard-go',
   label: 'wireguard-go, user space',
   group: 'field',

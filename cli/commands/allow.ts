@@ -1,11 +1,11 @@
 /** `weave allow` adds, removes and lists access rules. */
 
-import { judgeHosts } from '../../api/host-health.js';
+import { assessHostHealth } from '../../api/host-health.js';
 import type { Report } from '../../api/report.js';
-import { RuleEndpoints, type RuleReply, refusedLine } from '../../api/rules.js';
-import { type Command, type CommandContext, linesOf, printResult } from '../command-interface.js';
+import { formatDeniedTraffic, RuleEndpoints, type RuleReply } from '../../api/rules.js';
+import { type Command, type CommandContext, joinLines, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
-import { parseWords } from '../parse-words.js';
+import { parseCommandArgs } from '../parse-args.js';
 
 /** How long to wait for other hosts to receive a change and report their status. */
 const PROPAGATION_DELAY_MS = 1200;
@@ -29,7 +29,7 @@ export const allow: Command = {
     ['--yes', 'do not ask for confirmation before restricting access to a host'],
   ],
   async run(args, context) {
-    const { positionals, switches } = await parseWords(args, { switches: ['remove', 'yes'] });
+    const { positionals, switches } = await parseCommandArgs(args, { switches: ['remove', 'yes'] });
     if (args.length === 0) return await listRules(context);
     const [from, to, ...others] = positionals;
     if (from === undefined || to === undefined || others.length > 0) {
@@ -46,7 +46,7 @@ export const allow: Command = {
     }
     const reply = await router.call(RuleEndpoints.change, request);
     const { target, rules, unknown, cutOff } = reply;
-    const report = await laterReport(context);
+    const report = await fetchReportAfterPropagation(context);
     const lines = [
       rules.length === 0 ? `${target} has no rules now.` : `${target} now accepts only:`,
       ...indented(rules),
@@ -55,12 +55,15 @@ export const allow: Command = {
       ...enforcementGaps(report),
     ];
     const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
-    printResult(context, linesOf(lines), { ...reply, unenforced });
+    printResult(context, joinLines(lines), { ...reply, unenforced });
     return EXIT.ok;
   },
 };
 
-export async function laterReport({ router, host }: CommandContext): Promise<Report> {
+export async function fetchReportAfterPropagation({
+  router,
+  host,
+}: CommandContext): Promise<Report> {
   const report = await router.report();
   if ((report.Router.Peers ?? []).length < 2) return report;
   await host.sleep(PROPAGATION_DELAY_MS);
@@ -68,7 +71,7 @@ export async function laterReport({ router, host }: CommandContext): Promise<Rep
 }
 
 function enforcementGaps(report: Report): string[] {
-  const absent = judgeHosts(report).filter(({ state }) =>
+  const absent = assessHostHealth(report).filter(({ state }) =>
     ['stopped', 'unreachable'].includes(state),
   );
   return [
@@ -85,10 +88,10 @@ function enforcementGaps(report: Report): string[] {
  * over the overlay.
  */
 async function confirmRestriction(
-  { closedHosts, cutOff }: RuleReply,
+  { restrictedHosts, cutOff }: RuleReply,
   context: CommandContext,
 ): Promise<void> {
-  const risky = closedHosts.filter(({ isThisHost }) => !isThisHost || cutOff.length > 0);
+  const risky = restrictedHosts.filter(({ isThisHost }) => !isThisHost || cutOff.length > 0);
   if (risky.length === 0) return;
   const names = risky.map(({ name }) => name).join(', ');
   context.note(
@@ -103,14 +106,14 @@ async function confirmRestriction(
 
 async function listRules(context: CommandContext): Promise<number> {
   const report = await context.router.report();
-  const { Rules: rules = [], Refused: refused = [] } = report.WeaveNet?.Rules ?? {};
+  const { Rules: rules = [], Denied: refused = [] } = report.WeaveNet?.Rules ?? {};
   const unenforced = report.WeaveNet?.Rules?.Unenforced ?? [];
   const hasRules = rules.length > 0 || unenforced.length > 0;
   const lines = [
     ...(hasRules ? [...rules, ...enforcementGaps(report)] : [NO_RULES]),
     ...(refused.length === 0 ? [] : ['Denied on this host in the last hour:']),
-    ...indented(refused.map(refusedLine)),
+    ...indented(refused.map(formatDeniedTraffic)),
   ];
-  printResult(context, linesOf(lines), { rules, unenforced, refused });
+  printResult(context, joinLines(lines), { rules, unenforced, refused });
   return EXIT.ok;
 }

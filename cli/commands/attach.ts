@@ -10,18 +10,18 @@ import {
   type ContainerHosts,
   removeFromHosts,
 } from '../../core/etc-hosts-of-container.js';
-import { toMachineIp } from '../../core/host-cidr.js';
+import { toUnicastIp } from '../../core/host-cidr.js';
 import {
   ADDRESS_HELP,
-  REMOVAL_HELP,
-  takeAddresses,
-  withoutPrefix,
-  withoutPrefixes,
+  addressFromCidr,
+  formatAddressList,
+  REMOVE_ADDRESS_HELP,
+  splitAddressArguments,
 } from '../address-arguments.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
-import { expectOneWord, parseWords } from '../parse-words.js';
-import { explainWait } from '../wait-for-address.js';
+import { expectOneArg, parseCommandArgs } from '../parse-args.js';
+import { awaitAddressAllocation } from '../wait-for-address.js';
 
 const WORKLOAD = 'a network namespace, path, process id or container';
 const WORKLOAD_HELP = [
@@ -51,12 +51,12 @@ export const attach: Command = {
     ],
   ],
   async run(args, context) {
-    const { addresses: requested, rest } = takeAddresses(args);
-    const { positionals, switches, values } = await parseWords(rest, {
+    const { addresses: requested, rest } = splitAddressArguments(args);
+    const { positionals, switches, values } = await parseCommandArgs(rest, {
       switches: ['anycast', 'no-gateway', 'no-multicast-route', 'without-dns', 'rewrite-hosts'],
       values: ['add-host', 'name'],
     });
-    const target = expectOneWord(positionals, WORKLOAD);
+    const target = expectOneArg(positionals, WORKLOAD);
     const others = (values.get('add-host') ?? []).map(parseAddedHost);
     const rewrites = switches.has('rewrite-hosts');
     const hosts = rewrites || others.length > 0 ? await findHosts(target, context) : null;
@@ -73,10 +73,10 @@ export const attach: Command = {
       addresses: requested,
       options,
     });
-    const { addresses, fault } = await explainWait(context, request);
-    printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });
+    const { addresses, fault } = await awaitAddressAllocation(context, request);
+    printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
     if (fault !== undefined) context.note(`Note: ${fault}`);
-    const own = rewrites ? addresses.map(withoutPrefix) : [];
+    const own = rewrites ? addresses.map(addressFromCidr) : [];
     hosts?.change((text) => addToHosts(text, { names: hosts.names, addresses: own, others }));
     return EXIT.ok;
   },
@@ -88,7 +88,7 @@ export const attach: Command = {
  */
 function parseAddedHost(text: string): string {
   const [, name = '', address = ''] = /^([A-Za-z0-9_][A-Za-z0-9_.-]*):(.*)$/.exec(text) ?? [];
-  if (toMachineIp(address) !== null) return `${address}\t${name}`;
+  if (toUnicastIp(address) !== null) return `${address}\t${name}`;
   throw new UsageFailure(`--add-host ${text}: expected NAME:ADDRESS, such as db:10.2.1.5`);
 }
 
@@ -114,7 +114,7 @@ async function cleanHosts(
 ): Promise<void> {
   try {
     const hosts = await host.containerHosts(target, env['DOCKER_HOST']);
-    const addresses = cidrs.map(withoutPrefix);
+    const addresses = cidrs.map(addressFromCidr);
     hosts?.change((text) => removeFromHosts(text, { names: hosts.names, addresses }));
   } catch (error) {
     note(
@@ -127,16 +127,16 @@ export const detach: Command = {
   name: 'detach',
   summary: 'disconnect a workload, or remove some of its addresses',
   usage: ['detach [ADDRESS...] WORKLOAD'],
-  options: [REMOVAL_HELP, WORKLOAD_HELP],
+  options: [REMOVE_ADDRESS_HELP, WORKLOAD_HELP],
   async run(args, context) {
-    const { addresses: requested, rest } = takeAddresses(args);
-    const target = expectOneWord((await parseWords(rest)).positionals, WORKLOAD);
+    const { addresses: requested, rest } = splitAddressArguments(args);
+    const target = expectOneArg((await parseCommandArgs(rest)).positionals, WORKLOAD);
     const { addresses } = await context.router.call(WorkloadEndpoints.detach, {
       target,
       addresses: requested,
     });
     await cleanHosts(target, addresses, context);
-    printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });
+    printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
     return EXIT.ok;
   },
 };

@@ -1,11 +1,11 @@
 /** `weave bugreport` collects diagnostic information in a single file, with secrets removed. */
 
-import { inOneLine } from '../../api/findings.js';
+import { formatFinding } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { commandFailure, EXIT } from '../exit.js';
-import { expectNoWords, parseWords } from '../parse-words.js';
-import { plainWords } from '../redact-bugreport.js';
+import { EXIT, toCommandFailure } from '../exit.js';
+import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
+import { redactMessage } from '../redact-bugreport.js';
 import { doctor } from './doctor.js';
 import { STATUS_PAGES } from './status.js';
 
@@ -20,8 +20,8 @@ export const bugreport: Command = {
     ],
   ],
   async run(args, context) {
-    const { positionals, values } = await parseWords(args, { values: ['file'] });
-    expectNoWords(positionals);
+    const { positionals, values } = await parseCommandArgs(args, { values: ['file'] });
+    expectNoArgs(positionals);
     const { host } = context;
     if (!host.isRoot)
       context.note(
@@ -53,16 +53,16 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
   const { router } = context;
   // Redact the router's last exit reason, because only root can normally read it.
   const lastFault = (): string | null => {
-    const fault = context.host.examine.lastFault();
-    return fault && plainWords(fault);
+    const fault = context.host.inspector.lastFault();
+    return fault && redactMessage(fault);
   };
-  const examine = { ...context.host.examine, lastFault };
+  const examine = { ...context.host.inspector, lastFault };
   const host = Object.create(context.host, { examine: { value: examine } });
   const part = async (title: string, work: () => Promise<string>): Promise<Section> => {
     try {
       return [title, await work()];
     } catch (error) {
-      const failure = commandFailure(error);
+      const failure = toCommandFailure(error);
       if (failure === null) throw error;
       return [title, `(none: ${failure.message})`];
     }
@@ -87,7 +87,7 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
       JSON.stringify((await router.call(WorkloadEndpoints.attachments, {})).attachments, null, 1),
     ),
     await part('weave ipam check', async () =>
-      (await router.call(WorkloadEndpoints.ipamCheck, {})).findings.map(inOneLine).join('\n'),
+      (await router.call(WorkloadEndpoints.ipamCheck, {})).findings.map(formatFinding).join('\n'),
     ),
     await part('weave status npc', () => router.policyStatus()),
     await part('weave report', () => router.reportText()),

@@ -1,7 +1,7 @@
 /** `weave connect` and `weave forget` edit the list of peers that this router dials. */
 import { type Command, printResult } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
-import { parseWords } from '../parse-words.js';
+import { parseCommandArgs } from '../parse-args.js';
 
 const PEER_HELP = ['PEER', 'HOST[:PORT]'] as const;
 
@@ -11,7 +11,9 @@ export const connect: Command = {
   usage: ['connect [--replace] [PEER...]'],
   options: [PEER_HELP, ['--replace', 'replace the current list of peers']],
   async run(args, context) {
-    const { positionals: peers, switches } = await parseWords(args, { switches: ['replace'] });
+    const { positionals: peers, switches } = await parseCommandArgs(args, {
+      switches: ['replace'],
+    });
     const replace = switches.has('replace');
     // `--replace` with no peers clears the list.
     if (peers.length === 0 && !replace) throw new UsageFailure('expected a peer');
@@ -32,7 +34,7 @@ export const forget: Command = {
     ],
   ],
   async run(args, context) {
-    const { positionals: peers } = await parseWords(args);
+    const { positionals: peers } = await parseCommandArgs(args);
     if (peers.length === 0) throw new UsageFailure('expected a peer');
     const unknown = await context.router.forget(peers);
     if (unknown !== '') {

@@ -4,12 +4,12 @@
  */
 
 import { findAttachments } from '../../api/find-endpoint.js';
-import { isAbsent, type NameRecord } from '../../api/router-client.js';
+import { isFeatureDisabledError, type NameRecord } from '../../api/router-client.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { parseHostName } from '../../core/domain-name.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
-import { expectNoWords, expectOneWord, parseWords } from '../parse-words.js';
+import { expectNoArgs, expectOneArg, parseCommandArgs } from '../parse-args.js';
 
 /** The pseudo-container that owns records that are not tied to a container. */
 const EXTERN = 'weave:extern';
@@ -27,7 +27,7 @@ interface RecordArgs {
 
 /** Parses the arguments of `dns-add` and `dns-remove`: addresses, then an optional container. */
 async function parseRecordArgs(args: readonly string[]): Promise<RecordArgs> {
-  const { positionals, values } = await parseWords(args, { values: ['h', 'cname', 'srv'] });
+  const { positionals, values } = await parseCommandArgs(args, { values: ['h', 'cname', 'srv'] });
   const given = (option: string): readonly string[] => values.get(option) ?? [];
   const names = given('h');
   const records = [
@@ -136,7 +136,7 @@ export const dnsLookup: Command = {
   summary: "look up a name in the router's DNS",
   usage: ['dns-lookup NAME'],
   async run(args, context) {
-    const name = expectOneWord((await parseWords(args)).positionals, 'a name');
+    const name = expectOneArg((await parseCommandArgs(args)).positionals, 'a name');
     parseHostName(name);
     const server = await context.router.dnsAddressAndPort();
     const addresses = await context.host.lookUp(name, server);
@@ -151,13 +151,13 @@ export const dnsArgs: Command = {
   summary: "print the options that make 'docker run' use the router's DNS",
   usage: ['dns-args'],
   async run(args, context) {
-    expectNoWords(args);
+    expectNoArgs(args);
     try {
       const search = await context.router.dnsDomain();
       const address = await context.router.dnsAddress();
       printResult(context, `--dns=${address} --dns-search=${search}`, { dns: address, search });
     } catch (error) {
-      if (!isAbsent(error)) throw error;
+      if (!isFeatureDisabledError(error)) throw error;
     }
     return EXIT.ok;
   },

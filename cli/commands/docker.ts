@@ -3,10 +3,10 @@
  * that use Docker with Weave Net.
  * Source: docs/reference/docker.md 3, docs/reference/cli.md 4.
  */
-import { Unreachable } from '../../api/transport.js';
+import { RouterUnreachableError } from '../../api/transport.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT } from '../exit.js';
-import { expectNoWords, parseWords } from '../parse-words.js';
+import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 
 const NO_PROXY =
   'The Docker API proxy is not running. ' +
@@ -17,7 +17,7 @@ async function proxyAddress({ router }: CommandContext): Promise<string | null> 
   try {
     return (await router.report()).Proxy?.Addresses?.[0] ?? null;
   } catch (error) {
-    if (error instanceof Unreachable) return null;
+    if (error instanceof RouterUnreachableError) return null;
     throw error;
   }
 }
@@ -32,8 +32,8 @@ export const env: Command = {
   usage: ['env [--restore]'],
   options: [['--restore', 'print the previous value of DOCKER_HOST']],
   async run(args, context) {
-    const { positionals, switches } = await parseWords(args, { switches: ['restore'] });
-    expectNoWords(positionals);
+    const { positionals, switches } = await parseCommandArgs(args, { switches: ['restore'] });
+    expectNoArgs(positionals);
     const { DOCKER_HOST: now = '', ORIG_DOCKER_HOST: before } = context.env;
     if (switches.has('restore')) {
       if (before === undefined) throw new CommandFailure(EXIT.failed, 'Nothing to restore.');
@@ -58,7 +58,7 @@ export const config: Command = {
   summary: 'print the option that makes a docker command use the proxy',
   usage: ['config'],
   async run(args, context) {
-    expectNoWords(args);
+    expectNoArgs(args);
     const address = await proxyAddress(context);
     if (address === null) throw new CommandFailure(EXIT.failed, NO_PROXY);
     printResult(context, `-H=${address}\n`, { address });
@@ -71,7 +71,7 @@ export const dockerBridgeIp: Command = {
   summary: "print this host's address on the Docker bridge",
   usage: ['docker-bridge-ip'],
   async run(args, context) {
-    expectNoWords(args);
+    expectNoArgs(args);
     const name = context.env['DOCKER_BRIDGE']?.split(',', 1)[0] || 'docker0';
     const address = context.host.addressOn(name);
     if (address === null) {
@@ -88,7 +88,7 @@ export const bridgeType: Command = {
   summary: 'print the type of the bridge, which is always "bridge"',
   usage: ['bridge-type'],
   async run(args, context) {
-    expectNoWords(args);
+    expectNoArgs(args);
     printResult(context, 'bridge\n', { type: 'bridge' });
     return EXIT.ok;
   },

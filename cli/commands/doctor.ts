@@ -4,9 +4,9 @@ import { BASE_PORT } from '../../core/ports.js';
 import { parseTargetAddress, portNumber } from '../../core/target-address.js';
 import { type Command, printResult } from '../command-interface.js';
 import { diagnose } from '../doctor/checks.js';
-import { sourcesOf } from '../doctor/sources.js';
+import { createDoctorSources } from '../doctor/sources.js';
 import { EXIT, UsageFailure } from '../exit.js';
-import { parseWords } from '../parse-words.js';
+import { parseCommandArgs } from '../parse-args.js';
 
 const LABELS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;
 
@@ -16,12 +16,12 @@ export const doctor: Command = {
   usage: ['doctor [HOST]'],
   options: [['HOST', 'also check whether a router responds on this remote host']],
   async run(args, context) {
-    const { positionals } = await parseWords(args);
+    const { positionals } = await parseCommandArgs(args);
     const [name = null, ...others] = positionals;
     if (others.length > 0)
       throw new UsageFailure(`expected one host, got ${positionals.join(' ')}`);
     if (name !== null) portNumber(parseTargetAddress(name), BASE_PORT);
-    const findings = await diagnose(sourcesOf(context), name, context.host.isRoot);
+    const findings = await diagnose(createDoctorSources(context), name, context.host.isRoot);
     const verdict = summarise(findings);
     printResult(context, `${findings.map(line).join('')}\n${verdict ?? 'No faults found.'}\n`, {
       findings,

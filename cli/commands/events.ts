@@ -1,9 +1,9 @@
 /** `weave events` lists recent events in the network. */
 import { OverviewEndpoints } from '../../api/overview.js';
-import { eventText } from '../../api/overview-texts.js';
+import { formatEventSuffix } from '../../api/overview-format.js';
 import { type Command, printResult } from '../command-interface.js';
 import { EXIT } from '../exit.js';
-import { expectNoWords } from '../parse-words.js';
+import { expectNoArgs } from '../parse-args.js';
 
 /** Formats a Unix timestamp in local time, such as `2026-12-23 06:41`. */
 const formatTime = (seconds: number): string =>
@@ -15,10 +15,10 @@ export const events: Command = {
   summary: 'show which hosts recently joined, left, failed or recovered',
   usage: ['events'],
   async run(args, context) {
-    expectNoWords(args);
+    expectNoArgs(args);
     const list = (await context.router.call(OverviewEndpoints.overview, {})).events.toReversed();
     const text = list.map(
-      (event) => `${formatTime(event.atSeconds)}  ${event.host}${eventText(event)}\n`,
+      (event) => `${formatTime(event.atSeconds)}  ${event.host}${formatEventSuffix(event)}\n`,
     );
     printResult(context, text.join('') || 'No events yet.\n', list);
     return EXIT.ok;

@@ -3,19 +3,19 @@
  * Source: docs/reference/cli.md 3, 4.
  */
 
-import { isAbsent } from '../../api/router-client.js';
+import { isFeatureDisabledError } from '../../api/router-client.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { parseHostName } from '../../core/domain-name.js';
 import {
   ADDRESS_HELP,
-  REMOVAL_HELP,
-  takeAddresses,
-  withoutPrefixes,
+  formatAddressList,
+  REMOVE_ADDRESS_HELP,
+  splitAddressArguments,
 } from '../address-arguments.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
-import { expectNoWords, parseWords } from '../parse-words.js';
-import { explainWait } from '../wait-for-address.js';
+import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
+import { awaitAddressAllocation } from '../wait-for-address.js';
 
 export const expose: Command = {
   name: 'expose',
@@ -28,12 +28,12 @@ export const expose: Command = {
     ['-h FQDN', 'DNS name for the addresses'],
   ],
   async run(args, context) {
-    const { addresses: requested, rest } = takeAddresses(args);
-    const { positionals, switches, values } = await parseWords(rest, {
+    const { addresses: requested, rest } = splitAddressArguments(args);
+    const { positionals, switches, values } = await parseCommandArgs(rest, {
       switches: ['without-masquerade', 'anycast'],
       values: ['h'],
     });
-    expectNoWords(positionals);
+    expectNoArgs(positionals);
     const [name, ...others] = values.get('h') ?? [];
     if (others.length > 0) throw new UsageFailure('-h may be given only once');
     if (name !== undefined) parseHostName(name);
@@ -44,9 +44,9 @@ export const expose: Command = {
       masquerade,
       ...anycast,
     });
-    const { addresses } = await explainWait(context, request);
+    const { addresses } = await awaitAddressAllocation(context, request);
     if (name !== undefined) for (const cidr of addresses) await addName(name, cidr, context);
-    printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });
+    printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
     return EXIT.ok;
   },
 };
@@ -58,7 +58,7 @@ async function addName(name: string, cidr: string, context: CommandContext): Pro
   try {
     await context.router.addName(record, { checkAlive: false });
   } catch (error) {
-    if (!isAbsent(error)) throw error;
+    if (!isFeatureDisabledError(error)) throw error;
     context.note('Warning: DNS is disabled on this router; -h has no effect');
   }
 }
@@ -67,14 +67,14 @@ export const hide: Command = {
   name: 'hide',
   summary: "remove this host's overlay addresses",
   usage: ['hide [ADDRESS...]'],
-  options: [REMOVAL_HELP],
+  options: [REMOVE_ADDRESS_HELP],
   async run(args, context) {
-    const { addresses: requested, rest } = takeAddresses(args);
-    expectNoWords(rest);
+    const { addresses: requested, rest } = splitAddressArguments(args);
+    expectNoArgs(rest);
     const { addresses, fault } = await context.router.call(WorkloadEndpoints.hide, {
       addresses: requested,
     });
-    printResult(context, `${withoutPrefixes(addresses)}\n`, { addresses });
+    printResult(context, `${formatAddressList(addresses)}\n`, { addresses });
     if (fault !== undefined) context.note(`Note: ${fault}`);
     return EXIT.ok;
   },

@@ -1,11 +1,11 @@
 /** The IPAM commands: `weave ipam check`, `weave prime` and `weave rmpeer`. */
 
-import { inOneLine } from '../../api/findings.js';
+import { formatFinding } from '../../api/findings.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, printResult } from '../command-interface.js';
-import { CommandFailure, commandFailure, EXIT, UsageFailure } from '../exit.js';
-import { expectNoWords, parseWords } from '../parse-words.js';
-import { explainWait } from '../wait-for-address.js';
+import { CommandFailure, EXIT, toCommandFailure, UsageFailure } from '../exit.js';
+import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
+import { awaitAddressAllocation } from '../wait-for-address.js';
 
 const OWNS_NOTHING =
   "owns no addresses, so there is nothing to do; 'weave status ipam' lists the owners";
@@ -18,7 +18,7 @@ export const ipam: Command = {
   async run(args, context) {
     if (args.length !== 1 || args[0] !== 'check') throw new UsageFailure("expected 'ipam check'");
     const { findings } = await context.router.call(WorkloadEndpoints.ipamCheck, {});
-    const sentences = findings.length === 0 ? [NO_PROBLEMS] : findings.map(inOneLine);
+    const sentences = findings.length === 0 ? [NO_PROBLEMS] : findings.map(formatFinding);
     printResult(context, sentences.map((sentence) => `${sentence}\n`).join(''), { findings });
     return EXIT.ok;
   },
@@ -29,8 +29,8 @@ export const prime: Command = {
   summary: 'wait until addresses can be allocated',
   usage: ['prime'],
   async run(args, context) {
-    expectNoWords(args);
-    await explainWait(context, context.router.waitForAllocator());
+    expectNoArgs(args);
+    await awaitAddressAllocation(context, context.router.waitForAllocator());
     printResult(context, '', { ready: true });
     return EXIT.ok;
   },
@@ -48,7 +48,7 @@ export const rmpeer: Command = {
     ],
   ],
   async run(args, context) {
-    const { positionals: peers, switches } = await parseWords(args, { switches: ['force'] });
+    const { positionals: peers, switches } = await parseCommandArgs(args, { switches: ['force'] });
     if (peers.length === 0) throw new UsageFailure('expected a peer');
     const failures = new Set<string>();
     for (const peer of peers) {
@@ -57,7 +57,7 @@ export const rmpeer: Command = {
         if (text.startsWith('0 IPs')) failures.add(`${peer} ${OWNS_NOTHING}`);
         else printResult(context, text, { peer, answer: text.trimEnd() });
       } catch (error) {
-        const failure = commandFailure(error);
+        const failure = toCommandFailure(error);
         if (failure === null) throw error;
         failures.add(failure.message.trimEnd());
       }

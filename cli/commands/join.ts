@@ -9,14 +9,19 @@ import { MAX_TOKEN_SECONDS, SHARED_OPTIONS } from '../../api/join-token-request.
 import { parseDuration } from '../../core/duration.js';
 import { BASE_PORT } from '../../core/ports.js';
 import { parseTargetAddress, portNumber, withPort } from '../../core/target-address.js';
-import { excerpt, printable } from '../../core/text.js';
+import { escapeUnprintable, excerpt } from '../../core/text.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { describeThisHost } from '../describe-this-host.js';
-import { CommandFailure, commandFailure, EXIT, UsageFailure } from '../exit.js';
+import { CommandFailure, EXIT, toCommandFailure, UsageFailure } from '../exit.js';
 import { awaitConnection } from '../first-connection.js';
-import { issueToken, joinLine } from '../issue-token.js';
-import { optionValue, parseWords, withoutOption } from '../parse-words.js';
-import { expectNoRouter, expectRequirements, launchRequest, launchRouter } from './launch.js';
+import { formatJoinCommand, issueToken } from '../issue-token.js';
+import { optionValue, parseCommandArgs, withoutOption } from '../parse-args.js';
+import {
+  checkHostRequirements,
+  expectNoRouter,
+  launchRouter,
+  parseLaunchRequest,
+} from './launch.js';
 
 const DEFAULT_TTL = '1h';
 const DEFAULT_USES = '1';
@@ -32,7 +37,7 @@ export const joinToken: Command = {
     ['--uses N', `number of hosts that can use the token (default: ${DEFAULT_USES})`],
   ],
   async run(args, context) {
-    const { positionals, values } = await parseWords(args, { values: ['ttl', 'uses'] });
+    const { positionals, values } = await parseCommandArgs(args, { values: ['ttl', 'uses'] });
     if (positionals.length > 0) throw new UsageFailure(`unexpected argument ${positionals[0]}`);
     const ttl = values.get('ttl')?.at(-1) ?? DEFAULT_TTL;
     const milliseconds = parseDuration(ttl);
@@ -47,7 +52,7 @@ export const joinToken: Command = {
     }
     const seconds = Math.floor(milliseconds / 1000);
     const issued = await issueToken({ seconds, uses: Number(uses) }, context);
-    printResult(context, `${joinLine(issued, context)}\n`, issued);
+    printResult(context, `${formatJoinCommand(issued, context)}\n`, issued);
     if (!context.json) {
       const hosts = uses === '1' ? 'one host' : `${uses} hosts`;
       context.note(
@@ -89,7 +94,7 @@ export const join: Command = {
     );
     // Check this first, so that a single-use token is not wasted on a host that cannot run a
     // router.
-    expectRequirements(context);
+    checkHostRequirements(context);
     const hasToken = args[0]?.startsWith('-') === false;
     const given = withoutOption('token-file', hasToken ? args.slice(1) : args);
     const token = hasToken
@@ -123,7 +128,7 @@ async function launchJoined(args: readonly string[], context: CommandContext): P
     if (exitCode !== EXIT.ok) context.note(hint);
     return exitCode;
   } catch (error) {
-    const failure = commandFailure(error);
+    const failure = toCommandFailure(error);
     if (failure === null) throw error;
     throw new CommandFailure(failure.exitCode, `${failure.message}\n${hint}`);
   }
@@ -139,7 +144,7 @@ async function redeemToken(
   const { host, note } = context;
   // Leave out --password-file because that file does not exist yet.
   const known = [...withoutOption('password-file', given), peer];
-  const request = launchRequest(known, { ...context, note: () => {} });
+  const request = parseLaunchRequest(known, { ...context, note: () => {} });
   const { password, options } = await host.askToJoin(peer, token, request);
   // Accept only allowlisted options. Otherwise a malicious router could send an option that exposes
   // this host.
@@ -147,7 +152,7 @@ async function redeemToken(
   if (foreign !== undefined) {
     throw new CommandFailure(
       EXIT.failed,
-      `${peer} tried to set --${excerpt(printable(foreign))} on this host, which this version does not accept from other hosts; nothing was changed`,
+      `${peer} tried to set --${excerpt(escapeUnprintable(foreign))} on this host, which this version does not accept from other hosts; nothing was changed`,
     );
   }
   const args = Object.entries(options)

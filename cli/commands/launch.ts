@@ -4,14 +4,14 @@
  * Source: docs/reference/cli.md 4 "launch".
  */
 import { DEFAULT_LOG_PATH } from '../../api/defaults.js';
-import { RequestRefused, Unreachable } from '../../api/transport.js';
+import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { describeThisHost } from '../describe-this-host.js';
 import { CommandFailure, EXIT } from '../exit.js';
 import { awaitConnection } from '../first-connection.js';
 import { commandHelp } from '../help.js';
 import type { LaunchRequest } from '../host-actions.js';
-import { issueToken, joinLine } from '../issue-token.js';
+import { formatJoinCommand, issueToken } from '../issue-token.js';
 
 const START_TIMEOUT_MS = 30_000;
 const POLL_MS = 100;
@@ -32,7 +32,7 @@ async function findRouter(context: CommandContext): Promise<RunningRouter | null
     const [pid = '', name = '', ...nickname] = body.split(' ');
     return { pid: Number(pid), name, nickname: nickname.join(' ') };
   } catch (error) {
-    if (error instanceof Unreachable || error instanceof RequestRefused) return null;
+    if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) return null;
     throw error;
   }
 }
@@ -41,7 +41,7 @@ async function findRouter(context: CommandContext): Promise<RunningRouter | null
  * Finds the running router in order to stop it. Returns null if none responds.
  * @throws {CommandFailure} If it is a Weave Net 2 router, which has to be stopped through Docker.
  */
-export async function findOwnRouter(context: CommandContext): Promise<RunningRouter | null> {
+export async function findRunningRouter(context: CommandContext): Promise<RunningRouter | null> {
   const router = await findRouter(context);
   if (router !== null) return router;
   // A Weave Net 2 router does not report its PID, so check its version instead.
@@ -64,7 +64,7 @@ export async function expectNoRouter(
 /**
  * Throws a `CommandFailure` if this host cannot run a router. Call this before writing any files.
  */
-export function expectRequirements({ host }: Pick<CommandContext, 'host'>): void {
+export function checkHostRequirements({ host }: Pick<CommandContext, 'host'>): void {
   const unmet = host.unmetRequirement();
   if (unmet !== null) throw new CommandFailure(EXIT.failed, unmet);
 }
@@ -101,11 +101,11 @@ async function showJoinLine(context: CommandContext): Promise<void> {
     const issued = await issueToken({ seconds: 3600, uses: 1 }, context);
     context.note(
       'To add another host to this network, run this command on it as root within an hour:\n\n' +
-        `    ${joinLine(issued, context)}\n`,
+        `    ${formatJoinCommand(issued, context)}\n`,
     );
   } catch (error) {
     // The router is running, so failing to issue a token is not fatal.
-    if (!(error instanceof RequestRefused)) throw error;
+    if (!(error instanceof ApiResponseError)) throw error;
     context.note(`No join token available: ${error.message}`);
   }
 }
@@ -116,7 +116,7 @@ export async function launchRouter(
   context: CommandContext,
 ): Promise<number> {
   const { host } = context;
-  const request = launchRequest(args, context);
+  const request = parseLaunchRequest(args, context);
   if (args.includes('--help')) {
     // Append the router's own option list to the help.
     context.stdout(`${commandHelp(launch)}\n${host.checkOptions(request).stdout}`);
@@ -129,7 +129,7 @@ export async function launchRouter(
   if (!args.includes('--take-over')) {
     await expectNoRouter(context, 'Weave Net is already running');
   }
-  if (!args.includes('--check-config')) expectRequirements(context);
+  if (!args.includes('--check-config')) checkHostRequirements(context);
   for (const text of legacyEnvWarnings(context)) context.note(text);
   const check = host.checkOptions(request);
   if (check.stderr !== '') context.note(check.stderr.trimEnd());
@@ -185,7 +185,10 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
 }
 
 /** Extracts the options that `weave launch` handles itself. The rest are passed on to `weaver`. */
-export function launchRequest(args: readonly string[], context: CommandContext): LaunchRequest {
+export function parseLaunchRequest(
+  args: readonly string[],
+  context: CommandContext,
+): LaunchRequest {
   const options: string[] = [];
   const given = context.env['WEAVE_PASSWORD'] ?? '';
   // Options take precedence over WEAVE_PASSWORD, as they do in the router.

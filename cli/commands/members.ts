@@ -6,7 +6,7 @@ import { CHANGE_MEMBERS } from '../../api/members.js';
 import type { Report } from '../../api/report.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
-import { parseWords } from '../parse-words.js';
+import { parseCommandArgs } from '../parse-args.js';
 
 /** Maximum number of host names to list in one message. */
 const MAX_NAMES = 20;
@@ -37,7 +37,7 @@ export const remove: Command = {
     ['--yes', 'do not ask for confirmation'],
   ],
   async run(args, context) {
-    const { positionals, switches } = await parseWords(args, {
+    const { positionals, switches } = await parseCommandArgs(args, {
       switches: ['yes', 'undo', 'keep-new'],
     });
     if (positionals.length === 0) throw new UsageFailure('expected a host');
@@ -104,7 +104,7 @@ export const password: Command = {
     ['--yes', 'do not ask for confirmation, even if Weave Net 2 hosts will be disconnected'],
   ],
   async run(args, context) {
-    const { positionals, switches } = await parseWords(args, { switches: ['yes'] });
+    const { positionals, switches } = await parseCommandArgs(args, { switches: ['yes'] });
     if (positionals.join(' ') !== 'rotate') throw new UsageFailure("expected 'rotate'");
     const report = await context.router.report();
     const hasLegacyPeers = warnAboutLegacyPeers(hostsOf(report), [], report, context);
@@ -124,11 +124,11 @@ function hostsOf({ Router, WeaveNet }: Report): readonly KnownHost[] {
     );
   }
   const withKey = members.Hosts.map(
-    ({ Peer, NickName, Fingerprint, LetInBy, NewSince, HasLeft }) => ({
+    ({ Peer, NickName, Fingerprint, AdmittedBy, NewSince, HasLeft }) => ({
       peer: Peer,
       nickname: NickName,
       fingerprint: Fingerprint,
-      letInBy: LetInBy,
+      letInBy: AdmittedBy,
       hasLeft: HasLeft,
       newSince: NewSince,
       ...overlayNameOf(Peer, WeaveNet),

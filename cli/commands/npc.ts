@@ -2,7 +2,7 @@
 import { PolicyEndpoints } from '../../api/policies.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
-import { parseWords } from '../parse-words.js';
+import { parseCommandArgs } from '../parse-args.js';
 
 export const npc: Command = {
   name: 'npc',
@@ -10,7 +10,7 @@ export const npc: Command = {
   usage: ['npc explain FROM TO [PORT[/tcp|udp|sctp]]'],
   options: [['FROM, TO', 'a pod (NAMESPACE/NAME), an address or another workload']],
   async run(args, context) {
-    const [verb, from, to, port = '', ...others] = (await parseWords(args)).positionals;
+    const [verb, from, to, port = '', ...others] = (await parseCommandArgs(args)).positionals;
     if (verb !== 'explain' || from === undefined || to === undefined || others.length > 0) {
       throw new UsageFailure("expected 'npc explain FROM TO [PORT]'");
     }
@@ -21,7 +21,7 @@ export const npc: Command = {
 };
 
 /** Prints the network policy status, as text or as JSON. */
-export async function npcStatus({ router, json, stdout }: CommandContext): Promise<number> {
+export async function printPolicyStatus({ router, json, stdout }: CommandContext): Promise<number> {
   if (json) stdout(`${JSON.stringify(await router.call(PolicyEndpoints.report, {}))}\n`);
   else stdout(await router.policyStatus());
   return EXIT.ok;

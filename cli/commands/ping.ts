@@ -1,5 +1,5 @@
 /** `weave ping` measures latency and packet loss to a host or workload over the overlay. */
-import { ENDPOINT_LOOKUP, type Endpoint, hostLabel } from '../../api/find-endpoint.js';
+import { ENDPOINT_LOOKUP, hostLabel, type ResolvedEndpoint } from '../../api/find-endpoint.js';
 import {
   MAX_PING_BYTES,
   MIN_PING_BYTES,
@@ -10,8 +10,8 @@ import {
 import type { Report } from '../../api/report.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { CommandFailure, EXIT, UsageFailure } from '../exit.js';
-import { describeLeg, detailsOf, routeBetween } from '../mesh-path.js';
-import { expectOneWord, parseWords } from '../parse-words.js';
+import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
+import { expectOneArg, parseCommandArgs } from '../parse-args.js';
 
 const DEFAULT_COUNT = 4;
 const MAX_COUNT = 10_000;
@@ -36,11 +36,11 @@ export const ping: Command = {
     ['--sweep', 'find the largest packet that gets through'],
   ],
   async run(args, context) {
-    const { positionals, switches, values } = await parseWords(args, {
+    const { positionals, switches, values } = await parseCommandArgs(args, {
       switches: ['sweep'],
       values: ['count', 'interval', 'size'],
     });
-    const word = expectOneWord(positionals, 'a host, an address or a workload');
+    const word = expectOneArg(positionals, 'a host, an address or a workload');
     const number = (name: string, defaultValue: number, least: number, most: number): number =>
       parseNumberOption(name, values.get(name)?.at(-1), defaultValue, least, most);
     const count = Math.round(number('count', DEFAULT_COUNT, 1, MAX_COUNT));
@@ -82,9 +82,9 @@ interface SweepResult {
 class PingSession {
   readonly #context: CommandContext;
   readonly #report: Report;
-  readonly #target: Endpoint;
+  readonly #target: ResolvedEndpoint;
 
-  constructor(context: CommandContext, report: Report, target: Endpoint) {
+  constructor(context: CommandContext, report: Report, target: ResolvedEndpoint) {
     this.#context = context;
     this.#report = report;
     this.#target = target;
@@ -121,7 +121,7 @@ class PingSession {
       median: answered[answered.length >> 1] ?? null,
       most: answered.at(-1) ?? null,
     };
-    const way = peer === null ? null : detailsOf(peer, this.#report);
+    const way = peer === null ? null : getLinkDetails(peer, this.#report);
     if (json) stdout(`${JSON.stringify({ ...summary, way, milliseconds: times, advice })}\n`);
     else {
       const { least, median, most } = summary;
@@ -143,7 +143,7 @@ class PingSession {
       throw new CommandFailure(EXIT.failed, text);
     }
     const neighbour = this.#nextHop(peer);
-    const mtu = detailsOf(neighbour, this.#report)?.mtu ?? 0;
+    const mtu = getLinkDetails(neighbour, this.#report)?.mtu ?? 0;
     const sizes = [...new Set([...SWEEP_BYTES, ...(mtu > 0 && mtu < 65_000 ? [mtu] : [])])];
     const results: SweepResult[] = [];
     if (!json) stdout(`${this.#describeLocation(peer)}\n`);
@@ -177,7 +177,7 @@ class PingSession {
     if (peer === own) {
       throw new CommandFailure(EXIT.badInput, `${this.#target.label} is this host`);
     }
-    const hops = peer === null ? null : routeBetween(own, peer, this.#report);
+    const hops = peer === null ? null : findMeshRoute(own, peer, this.#report);
     const next = hops?.[1];
     if (next !== undefined) return next;
     throw new CommandFailure(
@@ -200,10 +200,10 @@ class PingSession {
     const name = hostLabel(peer, this.#report);
     const what = address === null ? name : `${label} is on ${name}`;
     if (peer === own) return `${address === null ? name : label} is on this host`;
-    const hops = routeBetween(own, peer, this.#report) ?? [];
+    const hops = findMeshRoute(own, peer, this.#report) ?? [];
     const next = hops[1];
     if (next === undefined) return what;
-    const way = describeLeg(detailsOf(next, this.#report));
+    const way = describeLink(getLinkDetails(next, this.#report));
     if (next === peer) return `${what}: ${way}`;
     const between = hops.slice(1, -1).map((hop) => hostLabel(hop, this.#report));
     const limit = address === null ? `; measured only as far as ${between[0]}` : '';
@@ -224,7 +224,7 @@ class PingSession {
     if (home === this.#report.Router.Name) {
       return "the address belongs to this host; check with 'weave ps' that the workload is still running";
     }
-    const next = routeBetween(this.#report.Router.Name, home, this.#report)?.[1];
+    const next = findMeshRoute(this.#report.Router.Name, home, this.#report)?.[1];
     if (next === undefined)
       return `the address belongs to ${name}, which is unreachable: ${this.#unreachableReason(home)}`;
     const { milliseconds } = await this.#context.router.call(

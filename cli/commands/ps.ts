@@ -3,21 +3,26 @@
  * Source: docs/reference/cli.md 5.
  */
 
-import { findAttachments, isPod, SHORT_ID_CHARS, shownName } from '../../api/find-endpoint.js';
+import {
+  findAttachments,
+  isPod,
+  SHORT_ID_CHARS,
+  workloadDisplayName,
+} from '../../api/find-endpoint.js';
 import type { AttachmentView } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, printResult } from '../command-interface.js';
 import { EXIT } from '../exit.js';
-import { parseWords } from '../parse-words.js';
+import { parseCommandArgs } from '../parse-args.js';
 
 export const ps: Command = {
   name: 'ps',
   summary: 'list attached workloads with MAC and IP addresses',
   usage: ['ps [WORKLOAD...]'],
   async run(args, context) {
-    const { positionals: names } = await parseWords(args);
+    const { positionals: names } = await parseCommandArgs(args);
     const { attachments } = await context.router.call(WorkloadEndpoints.attachments, {});
-    const line = (attachment: AttachmentView, name = shownName(attachment)): string =>
+    const line = (attachment: AttachmentView, name = workloadDisplayName(attachment)): string =>
       [name, attachment.mac, ...attachment.cidrs, ...(attachment.isOff ? ['(off)'] : [])].join(' ');
     if (names.length === 0) {
       printResult(

@@ -4,7 +4,7 @@
  */
 import type { Command } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
-import { expectNoWords, parseWords } from '../parse-words.js';
+import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 
 export const report: Command = {
   name: 'report',
@@ -12,8 +12,8 @@ export const report: Command = {
   usage: ['report [-f TEMPLATE]'],
   options: [['-f TEMPLATE', "a Go template, such as '{{.Router.Name}}' or '{{json .IPAM}}'"]],
   async run(args, context) {
-    const { positionals, values } = await parseWords(args, { values: ['f', 'format'] });
-    expectNoWords(positionals);
+    const { positionals, values } = await parseCommandArgs(args, { values: ['f', 'format'] });
+    expectNoArgs(positionals);
     const [template, ...others] = [...(values.get('f') ?? []), ...(values.get('format') ?? [])];
     if (others.length > 0) throw new UsageFailure('expected only one template');
     const { router } = context;

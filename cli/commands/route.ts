@@ -2,10 +2,10 @@
 
 import type { RouteView } from '../../api/rules.js';
 import { LanRouteEndpoints } from '../../api/rules.js';
-import { type Command, linesOf, printResult } from '../command-interface.js';
+import { type Command, joinLines, printResult } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
-import { parseWords } from '../parse-words.js';
-import { laterReport } from './allow.js';
+import { parseCommandArgs } from '../parse-args.js';
+import { fetchReportAfterPropagation } from './allow.js';
 
 export const route: Command = {
   name: 'route',
@@ -13,18 +13,18 @@ export const route: Command = {
   usage: ['route', 'route add NETWORK', 'route remove NETWORK'],
   options: [['NETWORK', 'an IPv4 network that this host has a route to, such as 192.168.1.0/24']],
   async run(args, context) {
-    const [action, network, ...others] = (await parseWords(args)).positionals;
+    const [action, network, ...others] = (await parseCommandArgs(args)).positionals;
     const { router } = context;
     if (action !== undefined) {
       if ((action !== 'add' && action !== 'remove') || network === undefined || others.length > 0) {
         throw new UsageFailure("expected 'add NETWORK' or 'remove NETWORK'");
       }
       await router.call(LanRouteEndpoints.change, { network, action });
-      await laterReport(context);
+      await fetchReportAfterPropagation(context);
     }
     const routes = await router.call(LanRouteEndpoints.list, {});
     const lines = routes.length === 0 ? ['No routes are advertised.'] : routes.flatMap(routeLines);
-    printResult(context, linesOf(lines), { routes });
+    printResult(context, joinLines(lines), { routes });
     return EXIT.ok;
   },
 };

@@ -1,14 +1,14 @@
 /** `weave setup` installs the CNI plugin on this host. Source: docs/reference/cli.md 4. */
 import { type Command, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT } from '../exit.js';
-import { expectNoWords } from '../parse-words.js';
+import { expectNoArgs } from '../parse-args.js';
 
 export const setup: Command = {
   name: 'setup',
   summary: "install the CNI plugin for this host's container runtimes",
   usage: ['setup'],
   async run(args, context) {
-    expectNoWords(args);
+    expectNoArgs(args);
     const { host, env, note } = context;
     if (!host.isRoot) {
       throw new CommandFailure(EXIT.failed, "weave must be run as 'root' when run locally");

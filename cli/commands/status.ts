@@ -2,14 +2,14 @@
 import { OverviewEndpoints } from '../../api/overview.js';
 import type { RouterClient } from '../../api/router-client.js';
 import { closestWord } from '../../core/did-you-mean.js';
-import { printable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/text.js';
 import type { Command, CommandContext } from '../command-interface.js';
 import { diagnoseServices } from '../doctor/checks.js';
-import { sourcesOf } from '../doctor/sources.js';
-import { CommandFailure, commandFailure, EXIT, failUnreachable } from '../exit.js';
-import { expectNoWords, parseWords } from '../parse-words.js';
+import { createDoctorSources } from '../doctor/sources.js';
+import { CommandFailure, EXIT, failIfRouterUnreachable, toCommandFailure } from '../exit.js';
+import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { statusSummary } from '../status-summary.js';
-import { npcStatus } from './npc.js';
+import { printPolicyStatus } from './npc.js';
 
 /** Maps each status view to the part of the report that holds the same data. */
 export const STATUS_PAGES: ReadonlyMap<string, string> = new Map([
@@ -47,10 +47,10 @@ export const status: Command = {
     ['npc', 'network policies on this host'],
   ],
   async run(args, context) {
-    const { positionals, switches } = await parseWords(args, { switches: ['full'] });
+    const { positionals, switches } = await parseCommandArgs(args, { switches: ['full'] });
     const [page = null, ...others] = positionals;
-    expectNoWords(others);
-    if (page === 'npc') return await npcStatus(context);
+    expectNoArgs(others);
+    if (page === 'npc') return await printPolicyStatus(context);
     if (page !== null && !STATUS_PAGES.has(page)) {
       // The error message must start with the same text as in Weave Net 2.
       const near = closestWord(page, [...STATUS_PAGES.keys(), 'npc']);
@@ -59,11 +59,11 @@ export const status: Command = {
     }
     const { router, host, json, stdout } = context;
     if (json) {
-      stdout(`${await failUnreachable(jsonPage(page, router))}\n`);
+      stdout(`${await failIfRouterUnreachable(jsonPage(page, router))}\n`);
       return EXIT.ok;
     }
     // This request also determines the exit code, which must not depend on the terminal.
-    const body = await failUnreachable(router.statusPage(page));
+    const body = await failIfRouterUnreachable(router.statusPage(page));
     const text = page === null ? `\n${body}\n` : body;
     if (host.terminalRows() === null) {
       stdout(text);
@@ -71,7 +71,7 @@ export const status: Command = {
     }
     const summary = page === null && !switches.has('full') ? await fetchSummary(context) : null;
     // A Weave Net 2 router does not escape control characters in the nicknames of its peers.
-    stdout(summary ?? text.split('\n').map(printable).join('\n'));
+    stdout(summary ?? text.split('\n').map(escapeUnprintable).join('\n'));
     return EXIT.ok;
   },
 };
@@ -84,11 +84,15 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
       router.call(OverviewEndpoints.overview, {}),
       router.report(),
     ]);
-    return statusSummary(overview, report, await diagnoseServices(sourcesOf(context), report));
+    return statusSummary(
+      overview,
+      report,
+      await diagnoseServices(createDoctorSources(context), report),
+    );
   } catch (error) {
-    const failure = commandFailure(error);
+    const failure = toCommandFailure(error);
     if (failure === null) throw error;
-    note(`UNKNOWN: No health summary (${printable(failure.message)})`);
+    note(`UNKNOWN: No health summary (${escapeUnprintable(failure.message)})`);
     return null;
   }
 }

@@ -1,10 +1,10 @@
 /** Implements `weave stop` and `weave reset`. Source: docs/reference/cli.md 4 "stop, reset". */
-import { standingOf } from '../../api/host-health.js';
+import { getMembershipState } from '../../api/host-health.js';
 import { errorText } from '../../core/errors.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
 import { CommandFailure, EXIT } from '../exit.js';
-import { expectNoWords, parseWords } from '../parse-words.js';
-import { findOwnRouter, type RunningRouter } from './launch.js';
+import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
+import { findRunningRouter, type RunningRouter } from './launch.js';
 
 const STOP_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
@@ -16,8 +16,8 @@ export const stop: Command = {
   summary: 'stop the router; workloads keep their interfaces',
   usage: ['stop'],
   async run(args, context) {
-    expectNoWords(args);
-    const router = await findOwnRouter(context);
+    expectNoArgs(args);
+    const router = await findRunningRouter(context);
     if (router === null) {
       context.note('Weave is not running (ignore on Kubernetes).');
     } else {
@@ -35,15 +35,15 @@ export const reset: Command = {
   usage: ['reset [--force]'],
   options: [['--force', 'clean up even if no router is running']],
   async run(args, context) {
-    const { positionals, switches } = await parseWords(args, { switches: ['force'] });
-    expectNoWords(positionals);
-    const router = await findOwnRouter(context);
+    const { positionals, switches } = await parseCommandArgs(args, { switches: ['force'] });
+    expectNoArgs(positionals);
+    const router = await findRunningRouter(context);
     const problems: string[] = [];
     if (router !== null) {
       // Hand over the address ranges first, because the reset closes all connections.
       await context.router.leaveRing();
       await context.host.sleep(LEAVE_DELAY_MS);
-      const isCutOff = standingOf(await context.router.report()) === 'cut off';
+      const isCutOff = getMembershipState(await context.router.report()) === 'cut off';
       const dbPrefix = await context.router.reset();
       await stopRouter(router, context);
       // The router deletes its files just before it exits and cannot report failures, so retry
@@ -72,7 +72,7 @@ export const reset: Command = {
     }
     let password: string | null = null;
     try {
-      password = context.host.forgetLaunch();
+      password = context.host.removeLaunchSettings();
     } catch (error) {
       problems.push(errorText(error));
     }

@@ -1,7 +1,7 @@
 /**
  * `weave top` shows a live view of each host's latency, loss and throughput, and of dropped frames.
  */
-import { LEVELS } from '../../api/host-health.js';
+import { HEALTH_LEVELS } from '../../api/host-health.js';
 import {
   type Overview,
   OverviewEndpoints,
@@ -9,15 +9,15 @@ import {
   type OverviewHost,
 } from '../../api/overview.js';
 import {
-  type Rates,
-  ratesBetween,
-  rateText,
-  STATE_TEXTS,
-  timeText,
-} from '../../api/overview-texts.js';
+  computeThroughput,
+  formatBitRate,
+  formatLatency,
+  HOST_STATE_LABELS,
+  type ThroughputRates,
+} from '../../api/overview-format.js';
 import type { Command } from '../command-interface.js';
 import { EXIT, UsageFailure } from '../exit.js';
-import { expectNoWords, parseWords } from '../parse-words.js';
+import { expectNoArgs, parseCommandArgs } from '../parse-args.js';
 import { formatTable } from '../table.js';
 
 const DEFAULT_SECONDS = 2;
@@ -38,8 +38,8 @@ export const top: Command = {
     ['--count N', 'exit after N updates (default: unlimited on a terminal, otherwise 1)'],
   ],
   async run(args, { router, host, json, stdout }) {
-    const { positionals, values } = await parseWords(args, { values: ['interval', 'count'] });
-    expectNoWords(positionals);
+    const { positionals, values } = await parseCommandArgs(args, { values: ['interval', 'count'] });
+    expectNoArgs(positionals);
     const read = (name: string, defaultValue: number, least: number): number => {
       const text = values.get(name)?.at(-1);
       const value = text === undefined ? defaultValue : Number(text || Number.NaN);
@@ -66,7 +66,7 @@ export const top: Command = {
   },
 };
 
-type TopHost = OverviewHost & { readonly rates: Rates };
+type TopHost = OverviewHost & { readonly rates: ThroughputRates };
 
 interface TopView extends Pick<Overview, 'summary' | 'problems' | 'flows'> {
   /** All hosts except the local one. */
@@ -75,12 +75,12 @@ interface TopView extends Pick<Overview, 'summary' | 'problems' | 'flows'> {
   readonly drops: readonly { readonly text: string; readonly count: number }[];
 }
 
-const IDLE: Rates = { sent: 0, received: 0 };
+const IDLE: ThroughputRates = { sent: 0, received: 0 };
 
 /** Computes the view from two snapshots. Hosts are sorted by severity, then by throughput. */
 function compare(before: Overview, now: Overview, seconds: number): TopView {
-  const rates = ratesBetween(before, now, seconds);
-  const weight = ({ level }: TopHost): number => -LEVELS.indexOf(level);
+  const rates = computeThroughput(before, now, seconds);
+  const weight = ({ level }: TopHost): number => -HEALTH_LEVELS.indexOf(level);
   const load = ({ rates: { sent, received } }: TopHost): number => sent + received;
   const dropped = new Map(before.drops.map(({ text, count }) => [text, count]));
   return {
@@ -120,17 +120,17 @@ function render({ hosts: [self], problems }: Overview, view: TopView, rows: numb
 
 function hostCells({ nickname, address, state, fault, path, rates }: TopHost): string[] {
   const first = [nickname, address ?? '-'];
-  if (path === null) return [...first, fault || STATE_TEXTS[state]];
+  if (path === null) return [...first, fault || HOST_STATE_LABELS[state]];
   const { milliseconds: ms, lossPercent: loss } = path;
   return [
-    ...[...first, STATE_TEXTS[state]],
-    ...[ms === null ? '-' : timeText(ms), loss === null ? '-' : `${loss} %`],
-    ...[rateText(rates.sent), rateText(rates.received)],
+    ...[...first, HOST_STATE_LABELS[state]],
+    ...[ms === null ? '-' : formatLatency(ms), loss === null ? '-' : `${loss} %`],
+    ...[formatBitRate(rates.sent), formatBitRate(rates.received)],
   ];
 }
 
 const flowCells = ({ from, to, service, bytesPerSecond }: OverviewFlow): string[] => [
-  ...[from, to, service, rateText(8 * bytesPerSecond)],
+  ...[from, to, service, formatBitRate(8 * bytesPerSecond)],
 ];
 
 /** Formats a table, preceded by an empty line. */

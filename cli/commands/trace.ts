@@ -1,21 +1,21 @@
 /** `weave trace SRC DST` shows a packet's path through the mesh, and whether policies allow it. */
 
-import { ENDPOINT_LOOKUP, type Endpoint, hostLabel } from '../../api/find-endpoint.js';
-import { type Finding, unknown } from '../../api/findings.js';
+import { ENDPOINT_LOOKUP, hostLabel, type ResolvedEndpoint } from '../../api/find-endpoint.js';
+import { type Finding, skippedFinding } from '../../api/findings.js';
 import { PacketFilterEndpoints } from '../../api/packet-filter.js';
 import { PING } from '../../api/ping.js';
-import { PolicyEndpoints, type PortText, parsePort } from '../../api/policies.js';
+import { PolicyEndpoints, type PortSpec, parsePort } from '../../api/policies.js';
 import type { Report } from '../../api/report.js';
-import { isAbsent } from '../../api/router-client.js';
+import { isFeatureDisabledError } from '../../api/router-client.js';
 import { RuleEndpoints } from '../../api/rules.js';
-import { RequestRefused, Unreachable } from '../../api/transport.js';
+import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import type { AttachmentView } from '../../api/workloads.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { type Command, type CommandContext, printResult } from '../command-interface.js';
-import { aboutPackets, type Ends, trialBetween } from '../doctor/firewall-checks.js';
+import { buildTraceProbe, firewallFindings, type TracedFlow } from '../doctor/firewall-checks.js';
 import { EXIT, UsageFailure } from '../exit.js';
-import { describeLeg, describeRelays, legsOf, routeBetween } from '../mesh-path.js';
-import { parseWords } from '../parse-words.js';
+import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
+import { parseCommandArgs } from '../parse-args.js';
 
 const DEFAULT_PORT = 443;
 
@@ -30,7 +30,7 @@ export const trace: Command = {
     ],
   ],
   async run(args, context) {
-    const [from, to, port = '', ...others] = (await parseWords(args)).positionals;
+    const [from, to, port = '', ...others] = (await parseCommandArgs(args)).positionals;
     if (from === undefined || to === undefined || others.length > 0) {
       throw new UsageFailure('expected SOURCE DESTINATION [PORT]');
     }
@@ -45,8 +45,8 @@ export const trace: Command = {
     const hops =
       source.peer === null || destination.peer === null
         ? null
-        : routeBetween(source.peer, destination.peer, report);
-    const legs = hops === null ? [] : legsOf(hops, report);
+        : findMeshRoute(source.peer, destination.peer, report);
+    const legs = hops === null ? [] : buildPathHops(hops, report);
     const relays = hops === null ? null : describeRelays(hops, report);
     const hasRules = report.WeaveNet?.Rules !== undefined && report.WeaveNet.PodNetwork == null;
     const policies = await explainPolicies(source, destination, port, hasRules, context);
@@ -63,13 +63,13 @@ export const trace: Command = {
         : hops === null
           ? `no route from ${name(source.peer)} to ${name(destination.peer)}; run 'weave status peers' to list connections, and 'weave doctor' to diagnose missing ones`
           : null;
-    const line = ({ label, address, peer }: Endpoint): string =>
+    const line = ({ label, address, peer }: ResolvedEndpoint): string =>
       address === null ? `${label}\n` : `${label} on ${name(peer)}\n`;
     const text = [
       line(source),
       ...legs.map(({ to: next, details }) => {
         const hint = details === null ? ` (run 'weave trace' on ${name(next)})` : '';
-        return `  -> ${name(next)}: ${describeLeg(details)}${hint}\n`;
+        return `  -> ${name(next)}: ${describeLink(details)}${hint}\n`;
       }),
       ...(relays === null ? [] : [`  ${relays}\n`]),
       ...(hops?.length === 1 ? ['  via the local bridge, not encrypted\n'] : []),
@@ -92,7 +92,7 @@ export const trace: Command = {
  * Resolves a name and finds its host. Addresses are located with a probe, which also works for
  * unregistered workloads.
  */
-async function locate(word: string, { router }: CommandContext): Promise<Endpoint> {
+async function locate(word: string, { router }: CommandContext): Promise<ResolvedEndpoint> {
   const found = await router.call(ENDPOINT_LOOKUP, { name: word });
   if (found.peer !== null || found.address === null) return found;
   const { peer } = await router.call(PING, { address: found.address });
@@ -106,8 +106,8 @@ async function probeFirewall(
     report,
     attachments,
     ...ends
-  }: Pick<Ends, 'source' | 'destination'> & {
-    readonly port: PortText;
+  }: Pick<TracedFlow, 'source' | 'destination'> & {
+    readonly port: PortSpec;
     readonly report: Report;
     readonly attachments: readonly AttachmentView[];
   },
@@ -116,17 +116,17 @@ async function probeFirewall(
   const protocol = ({ TCP: 'tcp', UDP: 'udp', SCTP: null } as const)[port.protocol];
   if (protocol === null || port.number === null) return [];
   const packet = { ...ends, protocol, port: port.number };
-  const trial = trialBetween(packet, report.Router.Name, attachments);
+  const trial = buildTraceProbe(packet, report.Router.Name, attachments);
   if (trial === null) return [];
   try {
     const { verdicts } = await router.call(PacketFilterEndpoints.probe, {
       packets: [trial.packet],
     });
-    return aboutPackets([trial], verdicts, host.examine);
+    return firewallFindings([trial], verdicts, host.inspector);
   } catch (error) {
     // Probing the firewall requires root, and some kernels do not support it.
-    if (error instanceof RequestRefused)
-      return [unknown('packet filter', `not checked: ${error.message}`)];
+    if (error instanceof ApiResponseError)
+      return [skippedFinding('packet filter', `not checked: ${error.message}`)];
     throw error;
   }
 }
@@ -142,8 +142,8 @@ interface Policies {
  * connection.
  */
 async function explainPolicies(
-  source: Endpoint,
-  destination: Endpoint,
+  source: ResolvedEndpoint,
+  destination: ResolvedEndpoint,
   port: string,
   hasRules: boolean,
   { router }: CommandContext,
@@ -167,8 +167,8 @@ async function explainPolicies(
       port,
     });
   } catch (error) {
-    if (isAbsent(error)) return { allowed: null, lines: ['none on this host'] };
-    if (error instanceof Unreachable || error instanceof RequestRefused) {
+    if (isFeatureDisabledError(error)) return { allowed: null, lines: ['none on this host'] };
+    if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) {
       return { allowed: null, lines: [`unknown: ${error.message.trim()}`] };
     }
     throw error;

@@ -2,19 +2,19 @@
  * `weave version` prints the version of the running router, or the installed version if none is
  * running.
  */
-import { RequestRefused, Unreachable } from '../../api/transport.js';
+import { ApiResponseError, RouterUnreachableError } from '../../api/transport.js';
 import { type Command, printResult } from '../command-interface.js';
 import { EXIT } from '../exit.js';
-import { expectNoWords } from '../parse-words.js';
+import { expectNoArgs } from '../parse-args.js';
 
 export const version: Command = {
   name: 'version',
   summary: 'show the version of the router',
   usage: ['version'],
   async run(args, context) {
-    expectNoWords(args);
+    expectNoArgs(args);
     const text = await context.router.renderReport('{{ .Version }}').catch((error: unknown) => {
-      if (error instanceof Unreachable || error instanceof RequestRefused) {
+      if (error instanceof RouterUnreachableError || error instanceof ApiResponseError) {
         return context.host.version;
       }
       throw error;

@@ -1,25 +1,25 @@
 /** Implements the `weave doctor` checks. A check that throws is reported as `UNKNOWN`. */
 import {
-  aboutConnections,
-  aboutMulticast,
+  CONNECTION_SUBJECT_PREFIX,
+  connectionFindings,
   type Finding,
-  fault,
-  inOneLine,
-  isCutOff,
-  known,
-  ok,
-  TO,
-  unknown,
-  warning,
+  faultFinding,
+  findingFromFaultCode,
+  formatFinding,
+  isHostIsolated,
+  multicastFindings,
+  okFinding,
+  skippedFinding,
+  warningFinding,
 } from '../../api/findings.js';
 import type { Report } from '../../api/report.js';
-import { refusedLine } from '../../api/rules.js';
+import { formatDeniedTraffic } from '../../api/rules.js';
 import { errorText } from '../../core/errors.js';
 import { BASE_PORT } from '../../core/ports.js';
-import { hostOf, parseTargetAddress, portNumber, withPort } from '../../core/target-address.js';
+import { parseTargetAddress, portNumber, targetHost, withPort } from '../../core/target-address.js';
 import { CommandFailure } from '../exit.js';
-import { aboutPackets, trialsFor } from './firewall-checks.js';
-import type { Sources } from './sources.js';
+import { buildFirewallProbes, firewallFindings } from './firewall-checks.js';
+import type { DoctorSources } from './sources.js';
 
 /** Maximum number of denied connections to show. `weave allow` prints the full list. */
 const SHOWN_REFUSALS = 5;
@@ -29,52 +29,54 @@ const SHOWN_REFUSALS = 5;
  * @param refused Findings about packets that the local firewall drops.
  */
 type Check = (
-  sources: Sources,
+  sources: DoctorSources,
   report: Report,
   refused: Promise<readonly Finding[]>,
 ) => Promise<readonly Finding[]>;
 
 /** Explains why no router is running. */
-function explainMissingRouter(sources: Sources): Finding {
-  if (sources.isMeshPortInUse()) return known('fault', 'router', 'port-taken');
+function explainMissingRouter(sources: DoctorSources): Finding {
+  if (sources.isMeshPortInUse()) return findingFromFaultCode('fault', 'router', 'port-taken');
   const last = sources.lastFault();
   const after = last === null ? '' : `; the last router exited because: ${last}`;
-  return known('fault', 'router', 'no-router', { after });
+  return findingFromFaultCode('fault', 'router', 'no-router', { after });
 }
 
 /** Reports the resources that a previous router left on this host. */
-function checkLeftovers(sources: Sources): Finding[] {
+function checkLeftovers(sources: DoctorSources): Finding[] {
   const kinds = [...new Set(sources.leftovers().map((one) => one.replace(/:.*/s, '')))].join(', ');
   // Do not suggest a reset, because it would remove every workload's interface.
   return kinds === ''
     ? []
     : [
-        ok(
+        okFinding(
           'leftovers',
           `the next router will reuse these resources from the previous run: ${kinds}`,
         ),
       ];
 }
 
-async function checkRules(_sources: Sources, { WeaveNet: own }: Report): Promise<Finding[]> {
-  const { Unenforced: gaps = [], Refused: refused = [] } = own?.Rules ?? {};
+async function checkRules(_sources: DoctorSources, { WeaveNet: own }: Report): Promise<Finding[]> {
+  const { Unenforced: gaps = [], Denied: refused = [] } = own?.Rules ?? {};
   return [
-    ...gaps.map((host) => warning('rules', `not enforced on ${host}`)),
-    ...refused.slice(0, SHOWN_REFUSALS).map((one) => ok('rules', `denied ${refusedLine(one)}`)),
+    ...gaps.map((host) => warningFinding('rules', `not enforced on ${host}`)),
+    ...refused
+      .slice(0, SHOWN_REFUSALS)
+      .map((one) => okFinding('rules', `denied ${formatDeniedTraffic(one)}`)),
   ];
 }
 
-async function checkIpam(sources: Sources, report: Report): Promise<readonly Finding[]> {
-  if (report.IPAM == null || isCutOff(report)) return [];
+async function checkIpam(sources: DoctorSources, report: Report): Promise<readonly Finding[]> {
+  if (report.IPAM == null || isHostIsolated(report)) return [];
   const faults = await sources.allocator();
-  return faults.length > 0 ? faults : [ok('addresses', 'no pending requests, no conflicts')];
+  return faults.length > 0 ? faults : [okFinding('addresses', 'no pending requests, no conflicts')];
 }
 
 /**
  * Runs the checks that only read the router's state and that the overview does not cover.
  * `weave status` includes their results in its verdict.
  */
-export async function diagnoseServices(sources: Sources, report: Report): Promise<Finding[]> {
+export async function diagnoseServices(sources: DoctorSources, report: Report): Promise<Finding[]> {
   return [...(await checkRules(sources, report)), ...(await checkIpam(sources, report))];
 }
 
@@ -82,31 +84,34 @@ export async function diagnoseServices(sources: Sources, report: Report): Promis
 const CHECKS: Readonly<Record<string, Check>> = {
   async bridge(sources) {
     const { exists, isUp } = sources.bridge();
-    if (exists && isUp) return [ok('bridge', 'the bridge is up')];
+    if (exists && isUp) return [okFinding('bridge', 'the bridge is up')];
     return [
-      fault(
+      faultFinding(
         'bridge',
         `the bridge is ${exists ? 'down' : 'missing'}; the router will repair it automatically`,
       ),
     ];
   },
   async 'packet filter'(_sources, _report, refused) {
-    return (await refused).filter(({ about }) => !about.startsWith(TO));
+    return (await refused).filter(({ about }) => !about.startsWith(CONNECTION_SUBJECT_PREFIX));
   },
   async router(sources, report) {
     const { Name: name, NickName: nickname } = report.Router;
-    const warnings = (report.WeaveNet?.Warnings ?? []).map((text) => warning('router', text));
-    const notReady = await sources.notReady();
-    if (notReady === null) return [ok('router', `${name}(${nickname}) is ready`), ...warnings];
+    const warnings = (report.WeaveNet?.Warnings ?? []).map((text) =>
+      warningFinding('router', text),
+    );
+    const notReadyReason = await sources.notReadyReason();
+    if (notReadyReason === null)
+      return [okFinding('router', `${name}(${nickname}) is ready`), ...warnings];
     // Skip IPAM conflicts here, because the addresses check reports them with a fix.
-    const isConflict = report.WeaveNet?.Ipam?.Summary.startsWith(notReady.trim()) ?? false;
-    return isCutOff(report) || isConflict
+    const isConflict = report.WeaveNet?.Ipam?.Summary.startsWith(notReadyReason.trim()) ?? false;
+    return isHostIsolated(report) || isConflict
       ? warnings
-      : [fault('router', `not ready: ${notReady.trim()}`), ...warnings];
+      : [faultFinding('router', `not ready: ${notReadyReason.trim()}`), ...warnings];
   },
   async hosts(_sources, report, refused) {
     // If the firewall probe failed, the packet filter check has already reported that.
-    return aboutConnections(report, await refused.catch(() => []));
+    return connectionFindings(report, await refused.catch(() => []));
   },
   async 'packet sizes'(sources, { Router: router }) {
     const { mtu: size } = sources.bridge();
@@ -114,15 +119,20 @@ const CHECKS: Readonly<Record<string, Check>> = {
       const mtu = Number(Attrs?.['mtu'] ?? 0);
       if (State !== 'established' || mtu === 0 || mtu >= size) return [];
       const after = ` of ${mtu}. Newly attached workloads use the bridge MTU, which is currently ${size}`;
-      return known('warning', `${TO}${Address}`, 'path-mtu', { after, number: mtu });
+      return findingFromFaultCode('warning', `${CONNECTION_SUBJECT_PREFIX}${Address}`, 'path-mtu', {
+        after,
+        number: mtu,
+      });
     });
   },
   async forwarding(sources) {
-    const off = sources.hasDefaultRoute() ? sources.forwardingSwitch() : null;
-    return off === null ? [] : [known('ok', 'forwarding', 'forwarding-off', { host: off })];
+    const off = sources.hasDefaultRoute() ? sources.disabledForwardingSysctl() : null;
+    return off === null
+      ? []
+      : [findingFromFaultCode('ok', 'forwarding', 'forwarding-off', { host: off })];
   },
   async multicast(_sources, report) {
-    return aboutMulticast(report);
+    return multicastFindings(report);
   },
   rules: checkRules,
   addresses: checkIpam,
@@ -130,10 +140,12 @@ const CHECKS: Readonly<Record<string, Check>> = {
     if (dns == null) return [];
     try {
       await sources.askName(`doctor.${dns.Domain}`);
-      return [ok('names', `the DNS server at ${dns.Address} responds`)];
+      return [okFinding('names', `the DNS server at ${dns.Address} responds`)];
     } catch (error) {
       if (!(error instanceof CommandFailure)) throw error;
-      return [known('fault', 'names', 'names-silent', { after: `: ${error.message}` })];
+      return [
+        findingFromFaultCode('fault', 'names', 'names-silent', { after: `: ${error.message}` }),
+      ];
     }
   },
 };
@@ -142,17 +154,22 @@ const CHECKS: Readonly<Record<string, Check>> = {
  * Has the router send probe packets through the local firewall, and reports the ones that are
  * dropped.
  */
-async function askPacketFilter(sources: Sources, report: Report): Promise<readonly Finding[]> {
-  const leadsOut = sources.forwardingSwitch() === null && sources.hasDefaultRoute();
+async function probeFirewall(sources: DoctorSources, report: Report): Promise<readonly Finding[]> {
+  const isGateway = sources.disabledForwardingSysctl() === null && sources.hasDefaultRoute();
   const attachments = await sources.attachments();
-  const probes = trialsFor({ report, attachments, servedPorts: sources.servedPorts, leadsOut });
-  const verdicts = await sources.askPacketFilter(probes.map(({ packet }) => packet));
-  return aboutPackets(probes, verdicts, sources);
+  const probes = buildFirewallProbes({
+    report,
+    attachments,
+    listeningPorts: sources.listeningPorts,
+    isGateway,
+  });
+  const verdicts = await sources.probeFirewall(probes.map(({ packet }) => packet));
+  return firewallFindings(probes, verdicts, sources);
 }
 
 /** Checks the remote host given on the command line. */
 async function checkPeer(
-  sources: Sources,
+  sources: DoctorSources,
   name: string,
   report: Report | null,
 ): Promise<Finding[]> {
@@ -161,22 +178,22 @@ async function checkPeer(
   const address = target.ip ?? (await sources.resolve(target.host)) ?? target.host;
   // Host names in the Weave domain resolve to overlay addresses, where routers do not accept peers.
   if (report?.WeaveNet?.Hosts?.some((host) => host.Address === address)) {
-    return [ok(about, 'the host is a member of this network')];
+    return [okFinding(about, 'the host is a member of this network')];
   }
   const number = portNumber(target, report?.Router.Port ?? BASE_PORT);
-  const code = await sources.callPeer(withPort(name, number));
+  const code = await sources.probePeer(withPort(name, number));
   if (code !== null) {
     // `ip route get` needs an IP address rather than a hostname.
     const host = code === 'tcp-ehostunreach' ? address : target.host;
-    return [known('fault', about, code, { host, number, standing: 'connected' })];
+    return [findingFromFaultCode('fault', about, code, { host, number, standing: 'connected' })];
   }
   const isConnected = (report?.Router.Connections ?? []).some(
-    ({ Address, State }) => hostOf(Address) === address && State === 'established',
+    ({ Address, State }) => targetHost(Address) === address && State === 'established',
   );
   return [
     isConnected || report === null
-      ? ok(about, 'a Weave router responds')
-      : known('ok', about, 'not-connected', { host: name }),
+      ? okFinding(about, 'a Weave router responds')
+      : findingFromFaultCode('ok', about, 'not-connected', { host: name }),
   ];
 }
 
@@ -184,7 +201,7 @@ async function checkPeer(
  * Runs all checks and returns their findings.
  * @param peer An additional remote host to check, as `HOST[:PORT]`.
  */
-export async function diagnose(sources: Sources, peer: string | null, isRoot: boolean) {
+export async function diagnose(sources: DoctorSources, peer: string | null, isRoot: boolean) {
   const findings: Finding[] = [];
   const skipped = new Map<string, string[]>();
   const run = async (about: string, check: () => Promise<readonly Finding[]>): Promise<void> => {
@@ -196,7 +213,9 @@ export async function diagnose(sources: Sources, peer: string | null, isRoot: bo
     }
   };
   let report: Report | null = null;
-  await run('kernel', async () => (sources.hasTun() ? [] : [known('fault', 'kernel', 'no-tun')]));
+  await run('kernel', async () =>
+    sources.hasTun() ? [] : [findingFromFaultCode('fault', 'kernel', 'no-tun')],
+  );
   await run('router', async () => {
     report = await sources.report();
     if (report !== null) return [];
@@ -204,7 +223,7 @@ export async function diagnose(sources: Sources, peer: string | null, isRoot: bo
     return [explainMissingRouter(sources)];
   });
   if (report !== null) {
-    const refused = askPacketFilter(sources, report);
+    const refused = probeFirewall(sources, report);
     refused.catch(() => {});
     for (const [about, check] of Object.entries(CHECKS)) {
       await run(about, () => check(sources, report as unknown as Report, refused));
@@ -214,11 +233,11 @@ export async function diagnose(sources: Sources, peer: string | null, isRoot: bo
   const skippedFindings = [...skipped].map(([reason, about]): Finding => {
     const [what, why] = [about.join(', '), `: ${reason}`];
     return isRoot
-      ? unknown(what, `not checked${why}`)
-      : known('unknown', what, 'not-root', { after: why });
+      ? skippedFinding(what, `not checked${why}`)
+      : findingFromFaultCode('unknown', what, 'not-root', { after: why });
   });
   // Drop router warnings that duplicate a fault found by the checks.
-  const lines = findings.flatMap((one) => (one.state === 'fault' ? [inOneLine(one)] : []));
+  const lines = findings.flatMap((one) => (one.state === 'fault' ? [formatFinding(one)] : []));
   const isNew = ({ state, text }: Finding): boolean =>
     state !== 'warning' || !lines.some((line) => line.includes(text));
   return [...findings.filter(isNew), ...skippedFindings];

@@ -4,26 +4,26 @@
  * host/firewall/find-dropping-rule.ts.
  */
 
-import { isKernelSilent, isSilent } from '../../api/faults.js';
-import type { Endpoint } from '../../api/find-endpoint.js';
+import { isFastdpHeartbeatMissing, isPeerUnresponsive } from '../../api/faults.js';
+import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import type { Finding } from '../../api/findings.js';
 import { NFT_TABLE, NPC_NFT_TABLE, RULE_TABLE } from '../../api/host-resources.js';
-import type { PacketQuestion, PacketRefusal, PacketVerdict } from '../../api/packet-filter.js';
+import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
 import type { Report, ReportConnection } from '../../api/report.js';
 import { type AttachmentView, EXPOSED_TARGET } from '../../api/workloads.js';
 import {
-  bitsOf,
+  addressBits,
+  cidrBounds,
   FAMILIES,
   type Family,
   ipFromBytes,
   networkOf,
   parseCidr,
   parseEndpoint,
-  spanOf,
 } from '../../core/ip.js';
 import { MAX_LANES } from '../../core/limits.js';
 import { lanePort } from '../../core/ports.js';
-import type { HostSources } from '../host-actions.js';
+import type { HostInspector } from '../host-actions.js';
 
 /** A class of traffic, with the rule that allows it in the syntax of each firewall tool. */
 interface TrafficClass {
@@ -38,19 +38,19 @@ interface TrafficClass {
   readonly mayBeIntended: boolean;
 }
 
-export interface Trial {
-  readonly packet: PacketQuestion;
-  readonly passage: TrafficClass;
+export interface FirewallProbe {
+  readonly packet: ProbePacket;
+  readonly traffic: TrafficClass;
   /** The rule that allows the replies, if they need a separate one. */
-  readonly answer: TrafficClass | null;
+  readonly replyTraffic: TrafficClass | null;
 }
 
-export interface TrialFacts {
+export interface FirewallProbeInputs {
   readonly report: Report;
   readonly attachments: readonly AttachmentView[];
-  readonly servedPorts: HostSources['servedPorts'];
+  readonly listeningPorts: HostInspector['listeningPorts'];
   /** Whether this host forwards packets and has a default route. */
-  readonly leadsOut: boolean;
+  readonly isGateway: boolean;
 }
 
 const MAX_HOSTS = 4;
@@ -62,7 +62,7 @@ const HTTPS = 443;
 /** Trust the interface, because `--add-port` would open the port to all of the host's networks. */
 const TRUST_OVERLAY = '--zone=trusted --change-interface=weave';
 
-export function trialsFor(inputs: TrialFacts): Trial[] {
+export function buildFirewallProbes(inputs: FirewallProbeInputs): FirewallProbe[] {
   return [
     ...underlayProbes(inputs.report),
     ...FAMILIES.flatMap((one) => overlayProbes(inputs, one)),
@@ -74,21 +74,21 @@ export function trialsFor(inputs: TrialFacts): Trial[] {
  * differ.
  */
 function overlayProbes(
-  { attachments, servedPorts, leadsOut }: TrialFacts,
+  { attachments, listeningPorts, isGateway }: FirewallProbeInputs,
   family: Family,
-): Trial[] {
+): FirewallProbe[] {
   const exposed = ownCidr(attachments, family);
   const workload = attachments
     .filter(({ target }) => target !== EXPOSED_TARGET)
     .flatMap(({ cidrs }) => cidrs.find(isOf(family)) ?? [])[0];
   const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(addressOf));
-  const probes: Trial[] = [];
+  const probes: FirewallProbe[] = [];
   const other = exposed === undefined ? null : unusedIn(exposed, inUse);
   if (exposed !== undefined && other !== null) {
-    for (const toPort of servedPorts(family).slice(0, MAX_SERVICES)) {
+    for (const toPort of listeningPorts(family).slice(0, MAX_SERVICES)) {
       probes.push(serviceProbe({ ...client(other), to: addressOf(exposed), toPort }));
     }
-    if (leadsOut && family === 4) probes.push(forwardingProbe(other));
+    if (isGateway && family === 4) probes.push(forwardingProbe(other));
   }
   if (workload !== undefined) {
     const from = unusedIn(workload, inUse) ?? EXTERNAL_ADDRESS[family];
@@ -111,24 +111,24 @@ const addressOf = (cidr: string): string => cidr.replace(/\/.*$/, '');
 /** Returns the highest address in a subnet that no local workload uses. */
 function unusedIn(cidr: string, inUse: readonly string[]): string | null {
   const network = networkOf(parseCidr(cidr));
-  const [first, last] = spanOf(network);
+  const [first, last] = cidrBounds(network);
   for (let address = last - 1n; address > first; address--) {
-    const digits = address.toString(16).padStart(bitsOf(network.address) / 4, '0');
+    const digits = address.toString(16).padStart(addressBits(network.address) / 4, '0');
     const text = ipFromBytes(Buffer.from(digits, 'hex'));
     if (!inUse.includes(text)) return text;
   }
   return null;
 }
 
-function underlayProbes({ Router: { Connections, Port }, WeaveNet: own }: Report): Trial[] {
-  const hostsWhere = (isAffected: typeof isSilent) => {
+function underlayProbes({ Router: { Connections, Port }, WeaveNet: own }: Report): FirewallProbe[] {
+  const hostsWhere = (isAffected: typeof isPeerUnresponsive) => {
     const ends = (Connections ?? [])
       .filter((connection, index) => isAffected(connection, own?.Connections[index]))
       .flatMap(({ Address }) => parseEndpoint(Address) ?? []);
     return [...new Map(ends.map((end) => [end.ip, end])).values()].slice(0, MAX_HOSTS);
   };
   return [
-    ...hostsWhere(isSilent).flatMap(({ ip: host, port }) =>
+    ...hostsWhere(isPeerUnresponsive).flatMap(({ ip: host, port }) =>
       (['tcp', 'udp'] as const).flatMap((protocol) => {
         const fromPort = protocol === 'udp' ? Port : CLIENT_PORT;
         return [
@@ -137,12 +137,12 @@ function underlayProbes({ Router: { Connections, Port }, WeaveNet: own }: Report
         ];
       }),
     ),
-    ...hostsWhere(isKernelSilent).map(({ ip: host }) => {
+    ...hostsWhere(isFastdpHeartbeatMissing).map(({ ip: host }) => {
       const ends = { from: host, fromPort: CLIENT_PORT, to: null, toPort: Port + 1 };
       const probe = inboundProbe({ protocol: 'udp', ...ends });
-      const what = `${probe.passage.what}, which disables the kernel fast path`;
-      const passage = { ...probe.passage, about: 'fastdp', what, mayBeIntended: true };
-      return { ...probe, passage };
+      const what = `${probe.traffic.what}, which disables the kernel fast path`;
+      const traffic = { ...probe.traffic, about: 'fastdp', what, mayBeIntended: true };
+      return { ...probe, traffic };
     }),
     ...(Connections ?? [])
       .flatMap((connection) => blockedLanes(connection, Port))
@@ -153,22 +153,25 @@ function underlayProbes({ Router: { Connections, Port }, WeaveNet: own }: Report
 /**
  * Builds a probe for the first blocked lane's port. The suggested fix opens the ports of all lanes.
  */
-function blockedLanes({ State, Address, Attrs }: ReportConnection, meshPort: number): Trial[] {
+function blockedLanes(
+  { State, Address, Attrs }: ReportConnection,
+  meshPort: number,
+): FirewallProbe[] {
   const [, lane] = /^lane(\d)/.exec(`${Attrs?.['blocked']}`) ?? [];
   const from = parseEndpoint(Address)?.ip;
   if (State !== 'established' || lane === undefined || from === undefined) return [];
   const toPort = lanePort(meshPort, Number(lane));
   const packet = { protocol: 'udp', from, fromPort: toPort, to: null, toPort } as const;
   const probe = inboundProbe(packet, [lanePort(meshPort, 1), lanePort(meshPort, MAX_LANES)]);
-  const what = `${probe.passage.what}, which limits encrypted throughput`;
-  return [{ ...probe, passage: { ...probe.passage, about: 'lanes', what, mayBeIntended: true } }];
+  const what = `${probe.traffic.what}, which limits encrypted throughput`;
+  return [{ ...probe, traffic: { ...probe.traffic, about: 'lanes', what, mayBeIntended: true } }];
 }
 
 /**
  * Builds a probe for traffic from another host to this host.
  * @param ports The port to open, or the first and last ports of a range.
  */
-const inboundProbe = (packet: PacketQuestion, ports = [packet.toPort]): Trial => {
+const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallProbe => {
   const { protocol, from, toPort } = packet;
   const passage = {
     about: `to ${from}`,
@@ -179,11 +182,11 @@ const inboundProbe = (packet: PacketQuestion, ports = [packet.toPort]): Trial =>
     nft: `${protocol} dport ${ports.join('-')}`,
     mayBeIntended: false,
   };
-  return { packet, passage, answer: null };
+  return { packet, traffic: passage, replyTraffic: null };
 };
 
 /** Builds a probe for traffic that originates on this host. */
-const outboundProbe = (packet: PacketQuestion): Trial => {
+const outboundProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, to, toPort } = packet;
   const passage = {
     about: `to ${to}`,
@@ -201,11 +204,11 @@ const outboundProbe = (packet: PacketQuestion): Trial => {
     iptables: `-p ${protocol} --sport ${toPort} -m conntrack --ctstate ESTABLISHED`,
     nft: `${protocol} sport ${toPort} ct state established`,
   };
-  return { packet, passage, answer };
+  return { packet, traffic: passage, replyTraffic: answer };
 };
 
 /** Builds a probe for connections from the overlay to a service on this host. */
-const serviceProbe = (packet: PacketQuestion): Trial => {
+const serviceProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, toPort } = packet;
   const passage = {
     about: 'services',
@@ -216,10 +219,10 @@ const serviceProbe = (packet: PacketQuestion): Trial => {
     nft: `iifname "weave" ${protocol} dport ${toPort}`,
     mayBeIntended: true,
   };
-  return { packet, passage, answer: null };
+  return { packet, traffic: passage, replyTraffic: null };
 };
 
-const bridgedProbe = (packet: PacketQuestion): Trial => {
+const bridgedProbe = (packet: ProbePacket): FirewallProbe => {
   const passage = {
     about: 'workloads',
     what: 'packets between workloads',
@@ -229,12 +232,12 @@ const bridgedProbe = (packet: PacketQuestion): Trial => {
     nft: 'iifname "weave" oifname "weave"',
     mayBeIntended: false,
   };
-  return { packet, passage, answer: null };
+  return { packet, traffic: passage, replyTraffic: null };
 };
 
-export interface Ends {
-  readonly source: Endpoint;
-  readonly destination: Endpoint;
+export interface TracedFlow {
+  readonly source: ResolvedEndpoint;
+  readonly destination: ResolvedEndpoint;
   readonly protocol: 'tcp' | 'udp';
   readonly port: number;
 }
@@ -244,15 +247,15 @@ export interface Ends {
  * this host.
  * @param ownName The local peer name.
  */
-export function trialBetween(
-  { source, destination, protocol, port }: Ends,
+export function buildTraceProbe(
+  { source, destination, protocol, port }: TracedFlow,
   ownName: string,
   attachments: readonly AttachmentView[],
-): Trial | null {
+): FirewallProbe | null {
   const exposed = ownCidr(attachments, familyIn(destination.address ?? source.address)) ?? null;
   const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(addressOf));
   const own = exposed && addressOf(exposed);
-  const isHere = (end: Endpoint): boolean => end.peer === ownName;
+  const isHere = (end: ResolvedEndpoint): boolean => end.peer === ownName;
   const from = source.address ?? (isHere(source) ? own : exposed && unusedIn(exposed, inUse));
   const to = destination.address ?? (isHere(destination) ? own : null);
   if (from === null || to === null || !(isHere(source) || isHere(destination))) return null;
@@ -261,18 +264,18 @@ export function trialBetween(
   return to === own ? serviceProbe(packet) : bridgedProbe(packet);
 }
 
-const forwardingProbe = (workload: string): Trial => {
+const forwardingProbe = (workload: string): FirewallProbe => {
   const common = { about: 'forwarding', firewalld: TRUST_OVERLAY, mayBeIntended: true };
   return {
     packet: { ...client(workload), to: EXTERNAL_ADDRESS[4], toPort: HTTPS },
-    passage: {
+    traffic: {
       ...common,
       what: 'packets from workloads to other networks',
       ufw: 'route allow in on weave',
       iptables: '-i weave',
       nft: 'iifname "weave"',
     },
-    answer: {
+    replyTraffic: {
       ...common,
       what: 'replies from other networks to workloads',
       ufw: 'route allow out on weave',
@@ -289,18 +292,18 @@ const OWN_CHAINS = new RegExp(`^\\S+ (${NFT_TABLE}|${NPC_NFT_TABLE}|${RULE_TABLE
 
 const IPTABLES_TABLES: readonly string[] = ['filter', 'mangle', 'raw', 'security'];
 
-type Firewall = Pick<HostSources, 'hasUfw' | 'hasStrictRoutes'>;
+type Firewall = Pick<HostInspector, 'hasUfw' | 'hasStrictRpFilter'>;
 
-export function aboutPackets(
-  probes: readonly Trial[],
+export function firewallFindings(
+  probes: readonly FirewallProbe[],
   verdicts: readonly PacketVerdict[],
   host: Firewall,
 ): Finding[] {
   const reported = new Set<string>();
-  return probes.flatMap(({ packet, passage, answer }, index) => {
+  return probes.flatMap(({ packet, traffic: passage, replyTraffic: answer }, index) => {
     const refusal = verdicts[index]?.refusal ?? null;
     if (refusal === null || OWN_CHAINS.test(refusal.chain ?? '')) return [];
-    const refused = refusal.isAnswer && answer !== null ? answer : passage;
+    const refused = refusal.isReply && answer !== null ? answer : passage;
     const [by, fix] = explainDrop(refused, refusal, host);
     // Deduplicate findings, because one command often fixes both IPv4 and IPv6.
     const key = `${refused.what} ${fix}`;
@@ -335,14 +338,14 @@ const ALLOW_COMMANDS = {
     return `${family}tables -I ${place} ${iptables} -j ACCEPT`;
   },
   nft: ({ nft }, { chain }) => `nft 'insert rule ${chain} ${nft} accept'`,
-} as const satisfies Readonly<Record<string, (to: TrafficClass, refusal: PacketRefusal) => string>>;
+} as const satisfies Readonly<Record<string, (to: TrafficClass, refusal: FirewallDrop) => string>>;
 
-export type Opening = keyof typeof ALLOW_COMMANDS;
+export type FirewallKind = keyof typeof ALLOW_COMMANDS;
 
 const partsOf = (chain: string | null): readonly string[] => chain?.split(' ') ?? [];
 
-function detectFirewall({ chain }: PacketRefusal, host: Firewall): Opening | null {
-  if (chain === null) return host.hasStrictRoutes() ? 'strict-routes' : null;
+function detectFirewall({ chain }: FirewallDrop, host: Firewall): FirewallKind | null {
+  if (chain === null) return host.hasStrictRpFilter() ? 'strict-routes' : null;
   const [family = '', table = ''] = partsOf(chain);
   if (table === 'firewalld') return 'firewalld';
   if (!/^ip6?$/.test(family) || !IPTABLES_TABLES.includes(table)) return 'nft';
@@ -352,7 +355,7 @@ function detectFirewall({ chain }: PacketRefusal, host: Firewall): Opening | nul
 /** Returns a description of what dropped the packet, and the command that allows it. */
 function explainDrop(
   passage: TrafficClass,
-  refusal: PacketRefusal,
+  refusal: FirewallDrop,
   host: Firewall,
 ): readonly [by: string, fix: string | null] {
   const { chain, rule, isRouted } = refusal;

@@ -3,7 +3,7 @@
  * is reported as skipped rather than passing by accident.
  */
 
-import { PacketFilterEndpoints, type PacketQuestion } from '../../api/packet-filter.js';
+import { PacketFilterEndpoints, type ProbePacket } from '../../api/packet-filter.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import type { CommandContext } from '../command-interface.js';
 
@@ -15,25 +15,25 @@ function once<T>(load: () => Promise<T>): () => Promise<T> {
   };
 }
 
-export function sourcesOf({ host, router }: CommandContext) {
+export function createDoctorSources({ host, router }: CommandContext) {
   return {
-    ...host.examine,
+    ...host.inspector,
     /** Returns the router's report, or null if no router is running. */
     report: once(async () => ((await router.isRunning()) ? await router.report() : null)),
     /** Returns the reason why the router is not ready, or null if it is ready. */
-    notReady: once(() => router.notReady()),
+    notReadyReason: once(() => router.notReadyReason()),
     allocator: async () => (await router.call(WorkloadEndpoints.ipamCheck, {})).findings,
     attachments: async () => (await router.call(WorkloadEndpoints.attachments, {})).attachments,
-    askPacketFilter: async (packets: readonly PacketQuestion[]) =>
+    probeFirewall: async (packets: readonly ProbePacket[]) =>
       (await router.call(PacketFilterEndpoints.probe, { packets })).verdicts,
     /** Queries the router's DNS server, and throws a `CommandFailure` if it does not respond. */
     askName: async (name: string) => host.lookUp(name, await router.dnsAddressAndPort()),
     /** Resolves a hostname to an IPv4 address, or null if it has none. */
     resolve: (name: string) => host.resolve(name),
-    callPeer: (peer: string) => host.callPeer(peer),
+    probePeer: (peer: string) => host.probePeer(peer),
     /** Lists the resources left by previous routers, each as `KIND: NAME`. */
     leftovers: () => host.findLeftovers(),
   };
 }
 
-export type Sources = ReturnType<typeof sourcesOf>;
+export type DoctorSources = ReturnType<typeof createDoctorSources>;

@@ -6,7 +6,12 @@
 import { chmodSync, existsSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { CONFLIST_FILE, conflist, OLD_CONFIG_FILE, PLUGIN_NAMES } from '../../api/cni-conflist.js';
+import {
+  buildConflist,
+  CONFLIST_FILE,
+  LEGACY_CNI_CONFIG_FILE,
+  PLUGIN_NAMES,
+} from '../../api/cni-conflist.js';
 
 /** Path of the compiled plugin, dist/cni/plugin/weave-net.js. */
 const PLUGIN = fileURLToPath(new URL('../../cni/plugin/weave-net.js', import.meta.url));
@@ -20,19 +25,19 @@ exec '${process.execPath}' '${PLUGIN}' "\${0##*/}"
 /** Directories in which distributions install the CNI reference plugins. */
 const DISTRO_PLUGIN_DIRS = ['/usr/lib/cni', '/usr/libexec/cni'];
 
-export interface CniFolders {
+export interface CniInstallDirectories {
   readonly plugins: string;
   readonly configurations: string;
 }
 
-export const CNI_FOLDERS: CniFolders = {
+export const CNI_INSTALL_DIRECTORIES: CniInstallDirectories = {
   plugins: '/opt/cni/bin',
   configurations: '/etc/cni/net.d',
 };
 
 /** Installs the plugin, and writes a conflist unless one exists. Returns messages for the user. */
 export function installCniPlugin(
-  { plugins, configurations }: CniFolders,
+  { plugins, configurations }: CniInstallDirectories,
   options: { readonly hairpin: boolean },
 ): readonly string[] {
   mkdirSync(plugins, { recursive: true });
@@ -41,9 +46,9 @@ export function installCniPlugin(
   if (!existsSync(configurations)) {
     return [`${installed}. ${configurations} does not exist, so no configuration was written.`];
   }
-  rmSync(join(configurations, OLD_CONFIG_FILE), { force: true });
+  rmSync(join(configurations, LEGACY_CNI_CONFIG_FILE), { force: true });
   const path = join(configurations, CONFLIST_FILE);
-  if (!existsSync(path)) replace(path, conflist(options), 0o644);
+  if (!existsSync(path)) replace(path, buildConflist(options), 0o644);
   const notes = [`${installed}; its configuration is ${path}.`];
   if (![plugins, ...DISTRO_PLUGIN_DIRS].some((dir) => existsSync(join(dir, 'portmap')))) {
     notes.push(

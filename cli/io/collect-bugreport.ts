@@ -6,10 +6,10 @@ import { resolve } from 'node:path';
 import { DEFAULT_CONFIG_PATH, DEFAULT_LOG_PATH } from '../../api/defaults.js';
 import { CommandFailure, EXIT } from '../exit.js';
 import {
-  harmlessListing,
-  harmlessLog,
-  harmlessResolvers,
-  harmlessSettings,
+  redactCommandOutput,
+  redactConfigFile,
+  redactLog,
+  redactResolvConf,
 } from '../redact-bugreport.js';
 
 const COMMAND_TIMEOUT_MS = 10_000;
@@ -28,28 +28,28 @@ const UNIT_STATE = 'ActiveState,SubState,Result,ExecMainStatus,NRestarts,ActiveE
  */
 const COMMANDS: readonly (readonly [argv: string, redact: Redactor])[] = [
   ['uname -a', unredacted],
-  ['ip -d -s link', harmlessListing],
-  ['ip address', harmlessListing],
+  ['ip -d -s link', redactCommandOutput],
+  ['ip address', redactCommandOutput],
   ['ip route show table all', unredacted],
   ['ip rule', unredacted],
   ['ip neighbour', unredacted],
   ['ip xfrm policy', unredacted],
   ['bridge fdb', unredacted],
-  ['nft -t list ruleset', harmlessListing],
+  ['nft -t list ruleset', redactCommandOutput],
   ['ss -lntu', unredacted],
   ['nstat -az', unredacted],
   [`systemctl show --property=${UNIT_STATE} ${UNIT}`, unredacted],
-  [`journalctl --no-pager --output=cat -n 2000 -u ${UNIT}`, harmlessLog],
+  [`journalctl --no-pager --output=cat -n 2000 -u ${UNIT}`, redactLog],
 ];
 const FILES: readonly (readonly [path: string, redact: Redactor])[] = [
-  [DEFAULT_CONFIG_PATH, harmlessSettings],
+  [DEFAULT_CONFIG_PATH, redactConfigFile],
   ['/etc/os-release', unredacted],
-  ['/etc/resolv.conf', harmlessResolvers],
+  ['/etc/resolv.conf', redactResolvConf],
   ['/proc/meminfo', unredacted],
   ['/proc/loadavg', unredacted],
   ['/proc/sys/net/ipv4/ip_forward', unredacted],
   ['/proc/modules', unredacted],
-  [DEFAULT_LOG_PATH, harmlessLog],
+  [DEFAULT_LOG_PATH, redactLog],
 ];
 
 const read = (path: string): string => readFileSync(path, 'utf8');
@@ -71,7 +71,9 @@ function output(command: string): string {
  * Collects and redacts all sections.
  * @param host Access to files and commands, which tests replace.
  */
-export function collect(host = { read, output }): [title: string, content: string][] {
+export function collectHostDiagnostics(
+  host = { read, output },
+): [title: string, content: string][] {
   const interfaces = readdirSync('/sys/class/net');
   const section = (
     title: string,

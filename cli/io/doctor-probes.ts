@@ -12,8 +12,8 @@ import {
 import { errorCode } from '../../core/errors.js';
 import { BASE_PORT } from '../../core/ports.js';
 import { parseTargetAddress } from '../../core/target-address.js';
-import type { HostSources } from '../host-actions.js';
-import { PATIENTLY } from './connect-options.js';
+import type { HostInspector } from '../host-actions.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from './connect-options.js';
 import { defaultRouteDevice } from './default-route.js';
 
 const MAX_FAULT_CHARS = 300;
@@ -41,7 +41,7 @@ const socketsOf = (...protocols: readonly string[]): string =>
     .flatMap((name) => [read(`/proc/net/${name}`), readIfExists(`/proc/net/${name}6`) ?? ''])
     .join('\n');
 
-export const hostSources: HostSources = {
+export const hostInspector: HostInspector = {
   hasTun: () => existsSync('/dev/net/tun'),
 
   lastFault() {
@@ -71,7 +71,7 @@ export const hostSources: HostSources = {
   },
 
   /** Also checks the bridge's own forwarding sysctl, which some network managers change. */
-  forwardingSwitch: () =>
+  disabledForwardingSysctl: () =>
     ['net.ipv4.ip_forward', `net.ipv4.conf.${BRIDGE}.forwarding`].find(
       (key) => readIfExists(`/proc/sys/${key.replaceAll('.', '/')}`) === '0',
     ) ?? null,
@@ -82,7 +82,7 @@ export const hostSources: HostSources = {
    * The kernel uses the higher of the `all` and per-interface values: 1 is strict and 2 is loose.
    * Source: ip-sysctl.
    */
-  hasStrictRoutes() {
+  hasStrictRpFilter() {
     const settingOf = (name: string): number =>
       Number(readIfExists(`/proc/sys/net/ipv4/conf/${name}/rp_filter`));
     const outside = defaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
@@ -91,7 +91,7 @@ export const hostSources: HostSources = {
   },
 
   /** Returns the ports of TCP sockets that listen on the wildcard address. */
-  servedPorts(family) {
+  listeningPorts(family) {
     // A socket bound to `::` also accepts IPv4 connections.
     const any = family === 6 ? '0{32}' : '0+';
     const listening = new RegExp(`^ *\\d+: ${any}:([0-9A-F]{4}) 0+:0000 0A `, 'gm');
@@ -111,10 +111,10 @@ export const hostSources: HostSources = {
  * and a fault code otherwise.
  * @param peer The remote host, as `HOST[:PORT]`.
  */
-export function callPeer(peer: string): Promise<FaultCode | null> {
+export function probePeer(peer: string): Promise<FaultCode | null> {
   const { host, port } = parseTargetAddress(peer);
   return new Promise((resolve) => {
-    const socket = connect({ host, port: Number(port ?? BASE_PORT), ...PATIENTLY });
+    const socket = connect({ host, port: Number(port ?? BASE_PORT), ...SLOW_LINK_CONNECT_OPTIONS });
     const timer = setTimeout(
       () => end(socket.connecting ? 'tcp-etimedout' : 'other-program'),
       PEER_TIMEOUT_MS,

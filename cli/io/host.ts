@@ -9,8 +9,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { httpTransport } from '../../api/io/http-transport.js';
-import { removeStoredFiles } from '../../api/io/stored-files.js';
-import { Refusal } from '../../api/transport.js';
+import { removeStateFiles } from '../../api/io/stored-files.js';
+import { ApiErrorStatus } from '../../api/transport.js';
 import { DEFAULT_ENGINE_SOCKETS } from '../../core/containers.js';
 import { containerHosts } from '../../core/io/edit-container-hosts.js';
 import { packageVersion } from '../../core/io/package-file.js';
@@ -19,14 +19,14 @@ import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { withAbsolutePaths } from '../absolute-paths.js';
 import { CommandFailure, EXIT } from '../exit.js';
 import type { HostActions, LaunchRequest } from '../host-actions.js';
-import { optionValue } from '../parse-words.js';
-import { CNI_FOLDERS, installCniPlugin } from './cni-plugin.js';
-import { collect, saveReport } from './collect-bugreport.js';
+import { optionValue } from '../parse-args.js';
+import { CNI_INSTALL_DIRECTORIES, installCniPlugin } from './cni-plugin.js';
+import { collectHostDiagnostics, saveReport } from './collect-bugreport.js';
 import { daemonEnvironment } from './daemon-environment.js';
-import { callPeer, hostSources } from './doctor-probes.js';
-import { askToJoin, readToken } from './join.js';
-import { forgetLaunch, keepsSettings, launch } from './launch.js';
-import { ownAddress } from './own-address.js';
+import { hostInspector, probePeer } from './doctor-probes.js';
+import { readToken, redeemJoinToken } from './join.js';
+import { launch, removeLaunchSettings, usesHostConfigFile } from './launch.js';
+import { detectUnderlayAddress } from './own-address.js';
 import { savePassword } from './password-file.js';
 import { cleanUpHost, findLeftovers } from './run-clean-up.js';
 
@@ -47,20 +47,23 @@ export function createHostActions(): HostActions {
       .some((dir) => !dir.includes('node_modules') && existsSync(join(dir, 'weave'))),
     version: packageVersion(import.meta.url),
     installCniPlugin: (dir, options) =>
-      installCniPlugin({ ...CNI_FOLDERS, ...(dir === null ? {} : { plugins: dir }) }, options),
+      installCniPlugin(
+        { ...CNI_INSTALL_DIRECTORIES, ...(dir === null ? {} : { plugins: dir }) },
+        options,
+      ),
     findLeftovers,
     unmetRequirement: unmetRouterRequirement,
     checkOptions,
     launch: (given) =>
       launch({ ...given, options: withAbsolutePaths(given.options, process.cwd()) }, WEAVER),
-    forgetLaunch,
+    removeLaunchSettings,
     isAlive,
     isRouter,
     kill: (pid) => {
       process.kill(pid, 'SIGKILL');
     },
     cleanUp: cleanUpHost,
-    removeFiles: removeStoredFiles,
+    removeFiles: removeStateFiles,
     lookUp,
     resolve: (name) =>
       lookup(name, { family: 4 }).then(
@@ -68,18 +71,18 @@ export function createHostActions(): HostActions {
         () => null,
       ),
     addressOn,
-    ownAddress,
+    ownAddress: detectUnderlayAddress,
     readToken,
     askToJoin: (peer, token, given) => {
       const options = withAbsolutePaths(given.options, process.cwd());
       const request = { ...given, options };
       const dbPrefix = optionValue('db-prefix', options) ?? DEFAULT_DB_PREFIX;
-      return askToJoin(peer, token, { name: futurePeerName(request), dbPrefix });
+      return redeemJoinToken(peer, token, { name: futurePeerName(request), dbPrefix });
     },
     savePassword,
     confirm,
-    examine: hostSources,
-    callPeer,
+    inspector: hostInspector,
+    probePeer,
     containerHosts: (container, dockerHost = '') => {
       // Ignore a DOCKER_HOST that is not a Unix socket, because a remote engine has no local
       // containers.
@@ -90,10 +93,10 @@ export function createHostActions(): HostActions {
         // "unavailable".
         httpTransport([{ kind: 'unix', path: socket }])
           .send({ method: 'GET', path })
-          .catch(() => ({ status: Refusal.unavailable, body: '' })),
+          .catch(() => ({ status: ApiErrorStatus.unavailable, body: '' })),
       );
     },
-    collect,
+    collect: collectHostDiagnostics,
     saveReport,
     terminalRows: () => (process.stdout.isTTY ? process.stdout.rows : null),
     sleep: (ms) => sleep(ms),
@@ -109,7 +112,7 @@ function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOpti
   // Add --save-config if the options will be saved, to avoid warnings that they override the
   // config file.
   return runWeaver(
-    keepsSettings(request) ? ['--check-config', '--save-config'] : ['--check-config'],
+    usesHostConfigFile(request) ? ['--check-config', '--save-config'] : ['--check-config'],
     request,
   );
 }

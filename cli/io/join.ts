@@ -6,13 +6,13 @@ import { connect } from 'node:net';
 import { createInterface } from 'node:readline';
 import { StateFile } from '../../api/host-resources.js';
 import type { JoinIdentity, NetworkSecrets } from '../../api/join-exchange.js';
-import { type JoinToken, parseJoinToken, TOKEN_LETTERS } from '../../api/join-token.js';
+import { type JoinToken, parseJoinToken, TOKEN_BASE64_LENGTH } from '../../api/join-token.js';
 import { errorText, ProtocolError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { BASE_PORT } from '../../core/ports.js';
 import { parseTargetAddress, withPort } from '../../core/target-address.js';
 import { CommandFailure, EXIT } from '../exit.js';
-import { PATIENTLY } from './connect-options.js';
+import { SLOW_LINK_CONNECT_OPTIONS } from './connect-options.js';
 
 const TIMEOUT_MS = 10_000;
 /**
@@ -35,7 +35,7 @@ export async function readToken(file: string | null): Promise<string> {
  * @param name The peer name that the local router will use.
  * @throws {CommandFailure} If the join is rejected, in which case nothing is changed on this host.
  */
-export async function askToJoin(
+export async function redeemJoinToken(
   peer: string,
   text: string,
   { name, dbPrefix }: { readonly name: PeerName; readonly dbPrefix: string },
@@ -44,7 +44,7 @@ export async function askToJoin(
   if (token === null) {
     throw new CommandFailure(
       EXIT.badInput,
-      `invalid join token: expected 'weave-' and ${TOKEN_LETTERS} characters, as printed by 'weave join-token'`,
+      `invalid join token: expected 'weave-' and ${TOKEN_BASE64_LENGTH} characters, as printed by 'weave join-token'`,
     );
   }
   // Load the crypto modules lazily, because no other command needs them.
@@ -71,18 +71,18 @@ async function runJoinExchange(
   token: JoinToken,
   identity: JoinIdentity,
 ): Promise<NetworkSecrets> {
-  const { askRouter, JoinExchange } = await import('../../api/join-exchange.js');
+  const { runJoinInitiator, JoinExchange } = await import('../../api/join-exchange.js');
   const random = {
     bytes: (count: number) => new Uint8Array(randomBytes(count)),
     uint64: () => randomBytes(8).readBigUInt64LE(),
     float: () => randomBytes(4).readUInt32LE() / 2 ** 32,
   };
-  const exchange = new JoinExchange(askRouter(token, identity, random));
+  const exchange = new JoinExchange(runJoinInitiator(token, identity, random));
   const target = parseTargetAddress(peer);
   const port = Number(target.port ?? BASE_PORT);
   const where = withPort(peer, port);
   return await new Promise((resolve, reject) => {
-    const socket = connect({ host: target.host, port, ...PATIENTLY });
+    const socket = connect({ host: target.host, port, ...SLOW_LINK_CONNECT_OPTIONS });
     const fail = (message: string, exitCode: number = EXIT.failed): void => {
       socket.destroy();
       reject(new CommandFailure(exitCode, message));

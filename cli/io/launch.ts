@@ -18,10 +18,14 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH } from '../../api/defaults.js';
-import { isOwnUnit } from '../../api/host-resources.js';
+import { isWeaveRouterUnit } from '../../api/host-resources.js';
 import { CommandFailure, EXIT } from '../exit.js';
-import type { Launched, LaunchRequest } from '../host-actions.js';
-import { expectVisible, otherSettings, withoutLaunched } from '../launch-settings.js';
+import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
+import {
+  checkPathsAccessibleToService,
+  listInheritedSettings,
+  stripLaunchSettings,
+} from '../launch-settings.js';
 import { daemonEnvironment } from './daemon-environment.js';
 import { checkPasswordLine, savePassword } from './password-file.js';
 
@@ -38,7 +42,7 @@ const LOG_TAIL_BYTES = 4096;
 function serviceIsInstalled(): boolean {
   const path = findUnit();
   if (path === null) return false;
-  if (isOwnUnit(readFileSync(path, 'utf8'))) return true;
+  if (isWeaveRouterUnit(readFileSync(path, 'utf8'))) return true;
   throw new CommandFailure(
     EXIT.failed,
     `${path} belongs to another version, such as Weave Net 2. ` +
@@ -56,7 +60,7 @@ function findUnit(): string | null {
  * Reports whether the options are saved to the host's config file. A router in a separate network
  * namespace, or with its own `--config`, receives its options as arguments instead.
  */
-export const keepsSettings = ({ options }: LaunchRequest): boolean =>
+export const usesHostConfigFile = ({ options }: LaunchRequest): boolean =>
   inInitialNamespace() && !options.some((arg) => /^--config(=|$)/.test(arg));
 
 /**
@@ -71,7 +75,7 @@ function inInitialNamespace(): boolean {
   }
 }
 
-export function launchDaemon(request: LaunchRequest, program: string): Launched {
+export function launchDaemon(request: LaunchRequest, program: string): LaunchedRouter {
   let log: number;
   try {
     log = openSync(request.logFile, 'a+', 0o600);
@@ -122,17 +126,17 @@ function tailOf(fd: number, start: number): string {
  * @param program The path of `weaver`.
  * @throws {CommandFailure} If the router cannot be started.
  */
-export function launch(request: LaunchRequest, program: string): Launched {
+export function launch(request: LaunchRequest, program: string): LaunchedRouter {
   const isService = serviceIsInstalled();
-  if (!keepsSettings(request)) {
+  if (!usesHostConfigFile(request)) {
     if (!isService) return launchDaemon(request, program);
     const text = `the service reads ${DEFAULT_CONFIG_PATH}; put the settings there`;
     throw new CommandFailure(EXIT.badInput, `--config: ${text}`);
   }
-  if (isService) expectVisible(request.options);
+  if (isService) checkPathsAccessibleToService(request.options);
   if (request.password !== null) checkPasswordLine(request.password);
   // Snapshot both files, so that a failed launch does not change the settings or the password.
-  const restore = rememberFiles([DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH]);
+  const restore = snapshotFiles([DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH]);
   const notes: string[] = [];
   try {
     save(request, program);
@@ -144,14 +148,14 @@ export function launch(request: LaunchRequest, program: string): Launched {
     const text = `Warning: not saved for the next start: ${given.join(' ')} (${error.message})`;
     return { ...launchDaemon(request, program), notes: [text] };
   }
-  const others = otherSettings(readSettings() ?? '', request.options);
+  const others = listInheritedSettings(readSettings() ?? '', request.options);
   if (others.length > 0) notes.push(`Also set in ${DEFAULT_CONFIG_PATH}: ${others.join(', ')}`);
   if (isService) {
     const started = startService(request, restore);
     return { ...started, notes: [...notes, ...(started.notes ?? [])] };
   }
   const forThisStart = request.options.filter((arg) => /^--(take-over|resume)$/.test(arg));
-  let launched: Launched;
+  let launched: LaunchedRouter;
   try {
     launched = launchDaemon({ ...request, password: null, options: forThisStart }, program);
   } catch (error) {
@@ -170,7 +174,7 @@ export function launch(request: LaunchRequest, program: string): Launched {
 }
 
 /** Snapshots the files, and returns a function that restores them. */
-export function rememberFiles(paths: readonly string[]): () => void {
+export function snapshotFiles(paths: readonly string[]): () => void {
   const read = (path: string): Buffer | null => (existsSync(path) ? readFileSync(path) : null);
   const before = paths.map(read);
   return () => {
@@ -204,7 +208,7 @@ function save({ options, password }: LaunchRequest, program: string): void {
   throw new CommandFailure(EXIT.failed, text);
 }
 
-function startService(request: LaunchRequest, restore: () => void): Launched {
+function startService(request: LaunchRequest, restore: () => void): LaunchedRouter {
   // With `--take-over` the unit is already active, so `start` would do nothing. Reload it instead.
   const isRunning = spawnSync('systemctl', ['is-active', '--quiet', UNIT]).status === 0;
   const start = isRunning ? 'reload' : 'start';
@@ -229,10 +233,10 @@ function startService(request: LaunchRequest, restore: () => void): Launched {
 }
 
 /** Removes the settings that `weave launch` saved, and keeps any that were added by hand. */
-export function forgetLaunch(): string | null {
+export function removeLaunchSettings(): string | null {
   if (!inInitialNamespace()) return null;
   const before = readSettings();
-  const after = before === null ? null : withoutLaunched(before);
+  const after = before === null ? null : stripLaunchSettings(before);
   if (after === null) rmSync(DEFAULT_CONFIG_PATH, { force: true });
   else if (after !== before) writeFileSync(DEFAULT_CONFIG_PATH, after);
   return existsSync(DEFAULT_PASSWORD_PATH) ? DEFAULT_PASSWORD_PATH : null;

@@ -15,7 +15,7 @@ export interface NetworkTables {
   readonly if_inet6: string;
 }
 
-export function ownAddress(): Ip | null {
+export function detectUnderlayAddress(): Ip | null {
   const read = (name: keyof NetworkTables): string => {
     try {
       return readFileSync(`/proc/net/${name}`, 'utf8');
@@ -25,7 +25,7 @@ export function ownAddress(): Ip | null {
     }
   };
   const [route, ipv6_route, if_inet6] = [read('route'), read('ipv6_route'), read('if_inet6')];
-  return chooseAddress(networkInterfaces(), { route, ipv6_route, if_inet6 });
+  return chooseUnderlayAddress(networkInterfaces(), { route, ipv6_route, if_inet6 });
 }
 
 /**
@@ -33,7 +33,7 @@ export function ownAddress(): Ip | null {
  * interface of the default route over storage or management networks, and IPv4 over IPv6 because
  * some hosts are IPv4-only.
  */
-export function chooseAddress(
+export function chooseUnderlayAddress(
   interfaces: NodeJS.Dict<NetworkInterfaceInfo[]>,
   tables: NetworkTables,
 ): Ip | null {

@@ -5,7 +5,7 @@
 import { spawnSync } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
-import { removeStoredFiles, storedFiles } from '../../api/io/stored-files.js';
+import { listStateFiles, removeStateFiles } from '../../api/io/stored-files.js';
 import { CommandFailure, EXIT } from '../exit.js';
 
 /** The cleanup helper, which knows every resource that a router can create. */
@@ -25,12 +25,12 @@ function run(...options: string[]): { readonly lines: string[]; readonly fault: 
 export function findLeftovers(): string[] {
   const { lines, fault } = run();
   if (fault !== null) throw new CommandFailure(EXIT.failed, fault);
-  return [...lines, ...storedFiles(DEFAULT_DB_PREFIX).map((path) => `stored state: ${path}`)];
+  return [...lines, ...listStateFiles(DEFAULT_DB_PREFIX).map((path) => `stored state: ${path}`)];
 }
 
 /** Removes all leftover resources and state files. Returns a message for each failure. */
 export function cleanUpHost(): string[] {
   const { lines, fault } = run('--remove');
   const problems = fault === null ? [] : [`cannot clean up this host: ${fault}`];
-  return [...lines, ...problems, ...removeStoredFiles(DEFAULT_DB_PREFIX)];
+  return [...lines, ...problems, ...removeStateFiles(DEFAULT_DB_PREFIX)];
 }

@@ -4,24 +4,24 @@
  */
 import { CniCode, CniEndpoints, CniError, type CniReply, type CniRequest } from '../../api/cni.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
-import { type ApiAnswer, type Transport, Unreachable } from '../../api/transport.js';
+import { type ApiResponse, RouterUnreachableError, type Transport } from '../../api/transport.js';
 
 /**
  * Sends a request to the router. Returns null if the router is not running or exits before
  * replying.
  * @throws {CniError} On a timeout, a permission error or an HTTP error.
  */
-export async function askRouter(
+export async function sendToRouter(
   transport: Transport,
   request: CniRequest,
 ): Promise<CniReply | null> {
   const { method, path } = CniEndpoints.run;
   const timeoutMs = CNI_TIMEOUT_MS;
-  let answer: ApiAnswer;
+  let answer: ApiResponse;
   try {
     answer = await transport.send({ method, path, json: request, timeoutMs });
   } catch (error) {
-    if (!(error instanceof Unreachable)) throw error;
+    if (!(error instanceof RouterUnreachableError)) throw error;
     if (error.reason === 'refused') return null;
     const isLate = error.reason === 'timeout';
     throw new CniError(

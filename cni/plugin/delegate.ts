@@ -10,7 +10,7 @@ type Environment = Readonly<Record<string, string | undefined>>;
  * Runs a plugin from CNI_PATH and returns its standard output.
  * @throws {CniError} If the plugin fails or cannot be started.
  */
-export function delegate(
+export function runDelegatedPlugin(
   type: string,
   command: string,
   stdin: string,

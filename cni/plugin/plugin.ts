@@ -5,7 +5,6 @@
  * Source: CNI specification 1.1.0 sections 2 and 4.
  */
 import {
-  attachmentIdent,
   CniCode,
   type CniCommand,
   CniError,
@@ -13,12 +12,13 @@ import {
   type CniReply,
   type CniRequest,
   CONTAINER_ID,
-  DEFAULT_VERSION,
+  cniAttachmentId,
+  DEFAULT_CNI_VERSION,
   INTERFACE_NAME,
-  isForeignIpam,
-  podOfArguments,
-  SUPPORTED_VERSIONS,
-  wishesInArguments,
+  isThirdPartyIpam,
+  podIdFromCniArgs,
+  requestedAddressesFromCniArgs,
+  SUPPORTED_CNI_VERSIONS,
 } from '../../api/cni.js';
 
 const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']);
@@ -48,11 +48,11 @@ export interface PluginOutput {
 }
 
 /** Returns which plugin to act as, based on the name that the binary was invoked with. */
-export const pluginNamed = (path: string): CniPlugin =>
+export const pluginFromBinaryName = (path: string): CniPlugin =>
   path.endsWith('weave-ipam') ? 'weave-ipam' : 'weave-net';
 
 export async function runPlugin(plugin: CniPlugin, deps: PluginDeps): Promise<PluginOutput> {
-  let version = DEFAULT_VERSION;
+  let version = DEFAULT_CNI_VERSION;
   try {
     const command = deps.env['CNI_COMMAND'] ?? '';
     const stdin = await deps.stdin();
@@ -71,10 +71,10 @@ export async function runPlugin(plugin: CniPlugin, deps: PluginDeps): Promise<Pl
 }
 
 const versions = (version: string): object => ({
-  cniVersion: (SUPPORTED_VERSIONS as readonly string[]).includes(version)
+  cniVersion: (SUPPORTED_CNI_VERSIONS as readonly string[]).includes(version)
     ? version
-    : SUPPORTED_VERSIONS.at(-1),
-  supportedVersions: SUPPORTED_VERSIONS,
+    : SUPPORTED_CNI_VERSIONS.at(-1),
+  supportedVersions: SUPPORTED_CNI_VERSIONS,
 });
 
 const print = (value: object | null): PluginOutput => ({
@@ -137,7 +137,7 @@ function makeRequest(
   const request = { plugin, command: command as CniCommand, ...attachment, config };
   if (command !== 'ADD') return request;
   const args = env['CNI_ARGS'] ?? '';
-  const [pod, requested] = [podOfArguments(args), wishesInArguments(args)];
+  const [pod, requested] = [podIdFromCniArgs(args), requestedAddressesFromCniArgs(args)];
   return {
     ...request,
     ...(pod === undefined ? {} : { pod }),
@@ -152,11 +152,11 @@ async function perform(
 ): Promise<object | null> {
   const { command, config, containerId, ifName, plugin } = request;
   const type = (config['ipam'] as { readonly type?: unknown } | undefined)?.type;
-  const foreign = plugin === 'weave-net' && isForeignIpam(type) ? type : null;
+  const foreign = plugin === 'weave-net' && isThirdPartyIpam(type) ? type : null;
   if (foreign === null || command === 'DEL') {
     const reply = await ask(request);
     if (reply === null && command === 'DEL') {
-      await spool(attachmentIdent(String(config['name']), containerId, ifName), request);
+      await spool(cniAttachmentId(String(config['name']), containerId, ifName), request);
     }
     const result = reply === null && command === 'DEL' ? null : unwrap(reply, command);
     // Release the address only after the interface is gone, because it may be reassigned

@@ -5,10 +5,10 @@
  */
 import { DEFAULT_CNI_SPOOL, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { CNI_TIMEOUT_MS } from '../../api/limits.js';
-import { failureReason, type Transport, Unreachable } from '../../api/transport.js';
+import { failureReason, RouterUnreachableError, type Transport } from '../../api/transport.js';
 import { errorCode } from '../../core/errors.js';
-import { askRouter } from './ask-router.js';
-import { pluginNamed, runPlugin } from './plugin.js';
+import { sendToRouter } from './ask-router.js';
+import { pluginFromBinaryName, runPlugin } from './plugin.js';
 
 /**
  * The subset of Bun's API that this file uses. Source: Bun's documentation of `fetch` and file I/O.
@@ -40,22 +40,22 @@ const router: Transport = {
       const isLate = (error as Error).name === 'TimeoutError';
       const reason = isLate ? 'timeout' : failureReason(errorCode(error));
       if (reason === null) throw error;
-      throw new Unreachable(reason, [socketPath]);
+      throw new RouterUnreachableError(reason, [socketPath]);
     }
   },
 };
 
-const { stdout, exitCode } = await runPlugin(pluginNamed(process.argv0), {
+const { stdout, exitCode } = await runPlugin(pluginFromBinaryName(process.argv0), {
   env,
   stdin: () => Bun.stdin.text(),
-  ask: (request) => askRouter(router, request),
+  ask: (request) => sendToRouter(router, request),
   spool: async (key, request) => {
     const { spoolRequest } = await import('../../api/io/cni-spool.js');
     spoolRequest(spoolDirectory, key, request);
   },
   delegate: async (type, command, stdin) => {
-    const { delegate } = await import('./delegate.js');
-    return await delegate(type, command, stdin, env);
+    const { runDelegatedPlugin } = await import('./delegate.js');
+    return await runDelegatedPlugin(type, command, stdin, env);
   },
 });
 await Bun.write(Bun.stdout, stdout);

@@ -7,9 +7,9 @@
 import { DEFAULT_CNI_SPOOL, DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import { spoolRequest } from '../../api/io/cni-spool.js';
 import { httpTransport } from '../../api/io/http-transport.js';
-import { askRouter } from './ask-router.js';
-import { delegate } from './delegate.js';
-import { pluginNamed, runPlugin } from './plugin.js';
+import { sendToRouter } from './ask-router.js';
+import { runDelegatedPlugin } from './delegate.js';
+import { pluginFromBinaryName, runPlugin } from './plugin.js';
 
 const { env } = process;
 const router = httpTransport([{ kind: 'unix', path: env['WEAVE_SOCKET'] || DEFAULT_SOCKET_PATH }]);
@@ -22,13 +22,13 @@ async function readInput(): Promise<string> {
 }
 
 const { stdout, exitCode } = await runPlugin(
-  pluginNamed(process.argv[2] ?? process.argv[1] ?? ''),
+  pluginFromBinaryName(process.argv[2] ?? process.argv[1] ?? ''),
   {
     env,
     stdin: readInput,
-    ask: (request) => askRouter(router, request),
+    ask: (request) => sendToRouter(router, request),
     spool: async (key, request) => spoolRequest(spoolDirectory, key, request),
-    delegate: (type, command, stdin) => delegate(type, command, stdin, env),
+    delegate: (type, command, stdin) => runDelegatedPlugin(type, command, stdin, env),
   },
 );
 process.exitCode = exitCode;

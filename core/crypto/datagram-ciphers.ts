@@ -7,7 +7,7 @@
  * Maximum number of equal-sized datagrams that are sealed, sent or opened as one batch. Matches
  * UDP_MAX_SEGMENTS in Linux.
  */
-export const MAX_GROUP = 64;
+export const MAX_BATCH_DATAGRAMS = 64;
 
 export interface Secretbox {
   /** Name of the crypto library in use, shown in the status report. */
@@ -51,7 +51,7 @@ export interface AeadSealer {
    * that the last may be shorter.
    * @param count The batch size, from 1 to MAX_BATCH_DATAGRAMS.
    */
-  sealGroup(
+  sealBatch(
     buffer: Uint8Array,
     offset: number,
     count: number,
@@ -77,7 +77,7 @@ export interface AeadOpener {
    * @param count The batch size, from 1 to MAX_BATCH_DATAGRAMS.
    * @param results Receives 1 for each authentic datagram and 0 for each rejected one.
    */
-  openGroup(
+  openBatch(
     buffer: Uint8Array,
     offset: number,
     count: number,

@@ -6,7 +6,7 @@ import { createHash } from 'node:crypto';
 /**
  * Returns the first 64 bits of the SHA-256 hash. Use this when an attacker may choose the content.
  */
-export function digestOf(content: string | Uint8Array): bigint {
+export function digest64(content: string | Uint8Array): bigint {
   return createHash('sha256').update(content).digest().readBigUInt64BE(0);
 }
 
@@ -18,7 +18,7 @@ export const sha512 = (content: Uint8Array): Uint8Array =>
  * Returns a non-cryptographic 64-bit hash of the low 32 bits of each number. It is ten times faster
  * than SHA-256, but is safe only where an attacker gains nothing from a collision.
  */
-export function digestOfNumbers(...numbers: readonly number[]): bigint {
+export function hashNumbers(...numbers: readonly number[]): bigint {
   let [a, b] = [0x9e3779b9, 0x85ebca6b];
   for (const number of numbers) {
     a = mix(a ^ number);

@@ -26,7 +26,7 @@ export function kemKeyPair(random: Random): KemKeyPair {
  * recover it.
  * @throws {DecodeError} `kem-key-invalid` if the public key is malformed.
  */
-export function kemSeal(
+export function kemEncapsulate(
   publicKey: Uint8Array,
   random: Random,
 ): { readonly secret: Uint8Array; readonly ciphertext: Uint8Array } {
@@ -43,7 +43,7 @@ export function kemSeal(
  * rather than an error.
  * @throws {DecodeError} `kem-ciphertext-invalid` if the ciphertext has the wrong length.
  */
-export function kemOpen(ciphertext: Uint8Array, secretKey: Uint8Array): Uint8Array {
+export function kemDecapsulate(ciphertext: Uint8Array, secretKey: Uint8Array): Uint8Array {
   if (ciphertext.length !== KEM_CIPHERTEXT_BYTES) {
     throw new DecodeError(
       'kem-ciphertext-invalid',

@@ -17,12 +17,12 @@ import {
   KEM_CIPHERTEXT_BYTES,
   KEM_PUBLIC_KEY_BYTES,
   type KemKeyPair,
+  kemDecapsulate,
+  kemEncapsulate,
   kemKeyPair,
-  kemOpen,
-  kemSeal,
 } from './ml-kem.js';
 
-export interface Pattern {
+export interface NoisePattern {
   readonly name: string;
   /** Whether both sides know each other's static keys in advance. */
   readonly knowsKeys: boolean;
@@ -34,12 +34,12 @@ export interface Pattern {
   readonly messages: readonly string[];
 }
 
-export const MEET: Pattern = {
+export const XX_PATTERN: NoisePattern = {
   name: 'XXhfs+psk0_25519+MLKEM768',
   knowsKeys: false,
   messages: ['psk e e1', 'e ee ekem1 s es', 's se'],
 };
-export const RENEW: Pattern = {
+export const KK_PATTERN: NoisePattern = {
   name: 'KKhfs_25519+MLKEM768',
   knowsKeys: true,
   messages: ['e es e1 ss', 'e ee ekem1 se'],
@@ -77,9 +77,9 @@ export interface NoiseOptions {
    */
   readonly prologue: Uint8Array;
   /** The local static key. */
-  readonly own?: AgreementKey;
+  readonly localStatic?: AgreementKey;
   /** The remote static public key, for patterns in which it is known in advance. */
-  readonly theirs?: Uint8Array;
+  readonly remoteStatic?: Uint8Array;
   /** The 32-byte pre-shared keys, in the order of the `psk` tokens. */
   readonly psks?: readonly Uint8Array[];
   readonly random: Random;
@@ -136,7 +136,7 @@ export class MessageCipher {
 }
 
 export class NoiseHandshake {
-  readonly #pattern: Pattern;
+  readonly #pattern: NoisePattern;
   readonly #options: NoiseOptions;
   #state: State;
   /** Parts of the message being written, or null while a message is being read. */
@@ -144,8 +144,8 @@ export class NoiseHandshake {
   /** The unread remainder of the incoming message. */
   #unread: Uint8Array = EMPTY;
 
-  constructor(pattern: Pattern, options: NoiseOptions) {
-    const { initiator, prologue, own, theirs } = options;
+  constructor(pattern: NoisePattern, options: NoiseOptions) {
+    const { initiator, prologue, localStatic: own, remoteStatic: theirs } = options;
     this.#pattern = pattern;
     this.#options = options;
     const name = utf8(`Noise_${pattern.name}_${SUITE}`);
@@ -161,12 +161,12 @@ export class NoiseHandshake {
     for (const key of initiator ? keys : keys.reverse()) this.#mixHash(key);
   }
 
-  get isOver(): boolean {
+  get isComplete(): boolean {
     return this.#state.turn === this.#pattern.messages.length;
   }
 
   /** The peer's 32-byte static public key. It is valid only after the handshake has provided it. */
-  get theirKey(): Uint8Array {
+  get remoteStaticKey(): Uint8Array {
     return this.#state.theirStatic as Uint8Array;
   }
 
@@ -228,7 +228,7 @@ export class NoiseHandshake {
   }
 
   #step(token: string): void {
-    const [state, { own, random }] = [this.#state, this.#options];
+    const [state, { localStatic: own, random }] = [this.#state, this.#options];
     const writes = this.#written !== null;
     if (token === 'e') {
       if (writes) state.own = new AgreementKey(random.bytes(KEY_BYTES));
@@ -243,9 +243,11 @@ export class NoiseHandshake {
       const key = this.#processField(state.ownKem?.publicKey, KEM_PUBLIC_KEY_BYTES);
       if (!writes) state.theirKem = key;
     } else if (token === 'ekem1') {
-      const made = writes ? kemSeal(state.theirKem as Uint8Array, random) : null;
+      const made = writes ? kemEncapsulate(state.theirKem as Uint8Array, random) : null;
       const ciphertext = this.#processField(made?.ciphertext, KEM_CIPHERTEXT_BYTES);
-      this.#mixKey(made?.secret ?? kemOpen(ciphertext, (state.ownKem as KemKeyPair).secretKey));
+      this.#mixKey(
+        made?.secret ?? kemDecapsulate(ciphertext, (state.ownKem as KemKeyPair).secretKey),
+      );
     } else if (token === 'psk') {
       this.#mixPsk(this.#options.psks?.[state.psks++] as Uint8Array);
     } else {
@@ -258,7 +260,7 @@ export class NoiseHandshake {
    * responder's key.
    */
   #agree([initiators, responders]: string): Uint8Array {
-    const { own: ownStatic, initiator } = this.#options;
+    const { localStatic: ownStatic, initiator } = this.#options;
     const { own, theirs, theirStatic } = this.#state;
     const [ourKind, theirKind] = initiator ? [initiators, responders] : [responders, initiators];
     const ourKey = (ourKind === 'e' ? own : ownStatic) as AgreementKey;

@@ -6,7 +6,7 @@
  */
 import { fromUtf8 } from '../bytes.js';
 import { DecodeError } from '../errors.js';
-import { BUILTIN, GobReader, outOfRange } from './primitives.js';
+import { BUILTIN_TYPE_IDS, GobReader, integerRangeError } from './primitives.js';
 import {
   type IntegerNode,
   type ListNode,
@@ -68,17 +68,17 @@ export class GobMessageDecoder {
   #compile(node: SchemaNode, id: number): Read {
     switch (node.kind) {
       case 'bool':
-        return scalar(id, BUILTIN.bool, (reader) => reader.bool());
+        return scalar(id, BUILTIN_TYPE_IDS.bool, (reader) => reader.bool());
       case 'float':
-        return scalar(id, BUILTIN.float, (reader) => reader.float());
+        return scalar(id, BUILTIN_TYPE_IDS.float, (reader) => reader.float());
       case 'string':
-        return scalar(id, BUILTIN.string, (reader) => fromUtf8(reader.bytes()));
+        return scalar(id, BUILTIN_TYPE_IDS.string, (reader) => fromUtf8(reader.bytes()));
       case 'bytes':
-        return scalar(id, BUILTIN.bytes, (reader) => reader.bytes());
+        return scalar(id, BUILTIN_TYPE_IDS.bytes, (reader) => reader.bytes());
       case 'uint':
-        return scalar(id, BUILTIN.uint, uintReader(node));
+        return scalar(id, BUILTIN_TYPE_IDS.uint, uintReader(node));
       case 'int':
-        return scalar(id, BUILTIN.int, intReader(node));
+        return scalar(id, BUILTIN_TYPE_IDS.int, intReader(node));
       case 'optional':
         return this.#readerFor(node.inner, id);
       case 'struct':
@@ -223,7 +223,7 @@ function uintReader(node: IntegerNode): Read {
   const limit = Number(max);
   return (reader) => {
     const value = reader.uint();
-    if (value > limit) throw outOfRange();
+    if (value > limit) throw integerRangeError();
     return value;
   };
 }
@@ -236,7 +236,7 @@ function intReader(node: IntegerNode): Read {
 }
 
 function checkRange(value: bigint, node: IntegerNode): bigint {
-  if (value < node.min || value > node.max) throw outOfRange();
+  if (value < node.min || value > node.max) throw integerRangeError();
   return value;
 }
 

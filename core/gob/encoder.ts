@@ -6,7 +6,7 @@
 import { ByteWriter, utf8 } from '../bytes.js';
 import { unreachable } from '../errors.js';
 import {
-  BUILTIN,
+  BUILTIN_TYPE_IDS,
   FIRST_USER_ID,
   writeFloat,
   writeInt,
@@ -100,7 +100,7 @@ export class GobEncoder {
    */
   #idOf(node: SchemaNode): number {
     if (node.kind === 'optional') return this.#idOf(node.inner);
-    if (!isDefined(node)) return BUILTIN[node.kind];
+    if (!isDefined(node)) return BUILTIN_TYPE_IDS[node.kind];
     const known = this.#ids.get(node);
     if (known !== undefined) return known;
     if (node.kind === 'struct') {

@@ -6,7 +6,15 @@ import type { ByteWriter } from '../bytes.js';
 import { DecodeError } from '../errors.js';
 
 /** IDs of the built-in types, which need no definition. */
-export const BUILTIN = { bool: 1, int: 2, uint: 3, float: 4, bytes: 5, string: 6, complex: 7 };
+export const BUILTIN_TYPE_IDS = {
+  bool: 1,
+  int: 2,
+  uint: 3,
+  float: 4,
+  bytes: 5,
+  string: 6,
+  complex: 7,
+};
 /** The lowest type ID that a definition may use. */
 export const FIRST_DEFINABLE_ID = 64;
 /** The lowest type ID that a Go process assigns. */
@@ -96,7 +104,7 @@ export class GobReader {
    */
   uint(): number {
     this.#readUint();
-    if (this.#high >= 2 ** 21) throw outOfRange();
+    if (this.#high >= 2 ** 21) throw integerRangeError();
     return this.#high * TWO_32 + this.#low;
   }
 
@@ -119,7 +127,7 @@ export class GobReader {
   /** Reads a signed 32-bit integer, such as a type ID. */
   smallInt(): number {
     const raw = this.uint();
-    if (raw >= TWO_32) throw outOfRange();
+    if (raw >= TWO_32) throw integerRangeError();
     return raw % 2 === 0 ? raw / 2 : -(raw - 1) / 2 - 1;
   }
 
@@ -170,7 +178,7 @@ export class GobReader {
     this.#low = first;
     if (first < 128) return;
     const count = 256 - first;
-    if (count > 8) throw outOfRange();
+    if (count > 8) throw integerRangeError();
     this.#low = 0;
     for (let i = 0; i < count; i++) {
       this.#high = ((this.#high << 8) | (this.#low >>> 24)) >>> 0;
@@ -187,6 +195,6 @@ export class GobReader {
   }
 }
 
-export function outOfRange(): DecodeError {
+export function integerRangeError(): DecodeError {
   return new DecodeError('gob-integer-range', 'gob integer is out of range');
 }

@@ -5,7 +5,7 @@
  */
 import { fromUtf8 } from '../bytes.js';
 import { DecodeError } from '../errors.js';
-import { BUILTIN, FIRST_DEFINABLE_ID, type GobReader } from './primitives.js';
+import { BUILTIN_TYPE_IDS, FIRST_DEFINABLE_ID, type GobReader } from './primitives.js';
 
 export interface WireField {
   readonly name: string;
@@ -142,16 +142,16 @@ export class WireTypes {
 }
 
 function isBuiltin(id: number): boolean {
-  return id >= BUILTIN.bool && id <= BUILTIN.complex;
+  return id >= BUILTIN_TYPE_IDS.bool && id <= BUILTIN_TYPE_IDS.complex;
 }
 
 function skipBuiltin(id: number, reader: GobReader): void {
-  if (id === BUILTIN.bytes || id === BUILTIN.string) {
+  if (id === BUILTIN_TYPE_IDS.bytes || id === BUILTIN_TYPE_IDS.string) {
     reader.bytes();
     return;
   }
   reader.uintBig();
-  if (id === BUILTIN.complex) reader.uintBig();
+  if (id === BUILTIN_TYPE_IDS.complex) reader.uintBig();
 }
 
 /**

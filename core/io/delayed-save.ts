@@ -21,7 +21,7 @@ const MAX_SAVE_DELAY_MS = 1_000;
 /** Delay before retrying a failed write. */
 const RETRY_MS = 10_000;
 
-export interface DelayedSaveModules {
+export interface DelayedSaveDeps {
   /**
    * Writes the current state. Calls never overlap. If the promise rejects, the write is retried.
    */
@@ -31,7 +31,7 @@ export interface DelayedSaveModules {
 
 export class DelayedSave {
   readonly #what: string;
-  readonly #modules: DelayedSaveModules;
+  readonly #deps: DelayedSaveDeps;
   /** Whether the state has changed since the last write started. */
   #isChanged = false;
   /** Timer for the next write. */
@@ -50,9 +50,9 @@ export class DelayedSave {
    * Creates a saver.
    * @param what A plural noun that describes the state in warnings, such as `names`.
    */
-  constructor(what: string, modules: DelayedSaveModules) {
+  constructor(what: string, deps: DelayedSaveDeps) {
     this.#what = what;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** The error from the last write, or null if it succeeded. */
@@ -71,7 +71,7 @@ export class DelayedSave {
   }
 
   /** Marks the state as changed and schedules a write. */
-  touch(): void {
+  markChanged(): void {
     if (this.#isEnded) return;
     this.#isChanged = true;
     // If a write is in progress, it schedules the next one when it finishes.
@@ -114,7 +114,7 @@ export class DelayedSave {
     const waiting = this.#waiting.splice(0);
     const startedMs = performance.now();
     try {
-      await this.#modules.save();
+      await this.#deps.save();
       this.#recordResult(null);
     } catch (error) {
       this.#recordResult(errorText(error));
@@ -128,7 +128,7 @@ export class DelayedSave {
 
   #recordResult(fault: string | null): void {
     const text = `${this.#what} cannot be saved and will be lost on restart: ${fault}`;
-    this.#modules.health.set(this.#what, fault === null ? null : text);
+    this.#deps.health.set(this.#what, fault === null ? null : text);
     this.#fault = fault;
   }
 

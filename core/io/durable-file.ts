@@ -21,7 +21,7 @@ export const STATE_VERSION = 2;
  * Checks that this router supports a state file's format version.
  * @throws {WeaveError} `state-newer` if a newer version wrote the file.
  */
-export function expectKnown(path: string, version: number): void {
+export function checkStateVersion(path: string, version: number): void {
   if (version <= STATE_VERSION) return;
   throw new WeaveError(
     'state-newer',
@@ -49,10 +49,10 @@ export class DurableFile<T> {
   readonly #options: DurableFileOptions<T>;
   readonly #log: Logger;
 
-  constructor(options: DurableFileOptions<T>, modules: { log: Logger }) {
+  constructor(options: DurableFileOptions<T>, deps: { log: Logger }) {
     this.path = options.path;
     this.#options = options;
-    this.#log = modules.log;
+    this.#log = deps.log;
   }
 
   /**
@@ -128,7 +128,7 @@ export class DurableFile<T> {
 
   #parse(text: string): T {
     const file = fileSchema.parse(JSON.parse(text));
-    expectKnown(this.path, file.schema);
+    checkStateVersion(this.path, file.schema);
     // Hash the raw text, because parsing and serialising it again would reorder numeric keys.
     const state = text.slice(text.indexOf(STATE_KEY) + STATE_KEY.length, text.lastIndexOf('}'));
     if (checksum(state) !== file.sha256) throw new Error('checksum mismatch');

@@ -64,7 +64,7 @@ export interface HttpApplication {
  * is the only way left to signal an error.
  * @param body The response body, or null to send neither a body nor a content type.
  */
-export function send(
+export function sendResponse(
   response: HttpResponse,
   status: number,
   type: string,
@@ -91,7 +91,7 @@ interface RouteMatch {
   readonly params: HttpRequest['params'];
 }
 
-export function answerRoutes(application: HttpApplication): RequestListener {
+export function createRequestListener(application: HttpApplication): RequestListener {
   const { routes, admit, onUnknown, onError } = application;
   const fixed = new Map<string, HttpRoute>();
   const matching: { route: HttpRoute; matches: MatchFunction<Record<string, string>> }[] = [];

@@ -14,8 +14,8 @@ import {
 import { type Server as NetServer, Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 import { errorCode, WeaveError } from '../errors.js';
-import { type ListenAddress, whyTaken } from '../listen-address.js';
-import { bindUnix, keepUnix } from './unix-socket.js';
+import { describeBindError, type ListenAddress } from '../listen-address.js';
+import { bindUnix, keepUnixSocketBound } from './unix-socket.js';
 
 /**
  * Maximum number of connections per listener. At the limit, an idle connection is closed to make
@@ -29,7 +29,7 @@ export const MAX_CONNECTIONS = 256;
 export const REQUEST_TIMEOUT_MS = 10_000;
 const KEEP_ALIVE_TIMEOUT_MS = 5_000;
 
-export interface Listening {
+export interface HttpListener {
   /** The listen address in option syntax, with the actual port if port 0 was requested. */
   readonly address: string;
   /** Returns false while a Unix socket's file is missing and has not been recreated yet. */
@@ -47,7 +47,7 @@ export async function listen(
   address: ListenAddress,
   handle: RequestListener,
   onMalformed: (code: string) => void,
-): Promise<Listening> {
+): Promise<HttpListener> {
   const limits = {
     requestTimeout: REQUEST_TIMEOUT_MS,
     connectionsCheckingInterval: REQUEST_TIMEOUT_MS / 2,
@@ -130,11 +130,11 @@ export async function bindServer(server: NetServer, address: ListenAddress): Pro
   try {
     if (address.kind === 'unix') {
       await bindUnix(server, address.path);
-      keepUnix(server, address.path);
+      keepUnixSocketBound(server, address.path);
     } else await bindTcp(server, address.host, address.port);
   } catch (error) {
     if (error instanceof WeaveError) throw error;
-    const cause = whyTaken(errorCode(error));
+    const cause = describeBindError(errorCode(error));
     throw new WeaveError('listen-failed', `can't listen on ${addressText(address)}: ${cause}`);
   }
   // Ignore accept errors so that they do not crash the process. The client will retry.

@@ -8,14 +8,14 @@
 import { createRequire } from 'node:module';
 import type { Clock } from '../clock.js';
 import type { LogFields, Logger, LogThreshold } from '../log.js';
-import { printable } from '../text.js';
+import { escapeUnprintable } from '../text.js';
 
 export interface LogOptions {
   readonly level: LogThreshold;
   readonly format: 'text' | 'json';
 }
 
-export interface LogModules {
+export interface LogDeps {
   readonly clock: Clock;
   /** Writes one complete line, including its newline. */
   readonly write: (line: string, level: LogThreshold) => void;
@@ -26,8 +26,8 @@ const SECRET_FIELDS = ['password', 'token', 'sessionKey', 'privateKey', 'key'];
 const LEVELS = ['debug', 'info', 'warning', 'error'] as const;
 const LABELS = { debug: 'DEBU', info: 'INFO', warning: 'WARN', error: 'ERRO' } as const;
 
-export function createLogger(options: LogOptions, modules: LogModules): Logger {
-  const emit = options.format === 'json' ? jsonEmitter(modules) : textEmitter(modules);
+export function createLogger(options: LogOptions, deps: LogDeps): Logger {
+  const emit = options.format === 'json' ? jsonEmitter(deps) : textEmitter(deps);
   const lowest = LEVELS.indexOf(options.level);
   const at =
     (level: LogThreshold) =>
@@ -39,13 +39,16 @@ export function createLogger(options: LogOptions, modules: LogModules): Logger {
 
 type Emit = (level: LogThreshold, text: string, fields: LogFields) => void;
 
-function textEmitter({ clock, write }: LogModules): Emit {
+function textEmitter({ clock, write }: LogDeps): Emit {
   return (level, text, fields) => {
     const pairs = Object.entries(fields)
       .filter(([, value]) => value !== undefined)
       .map(([key, value]) => ` ${key}=${fieldText(key, value)}`)
       .join('');
-    write(`${LABELS[level]}: ${timestamp(clock.wallMs())} ${printable(text)}${pairs}\n`, level);
+    write(
+      `${LABELS[level]}: ${timestamp(clock.wallMs())} ${escapeUnprintable(text)}${pairs}\n`,
+      level,
+    );
   };
 }
 
@@ -53,7 +56,9 @@ function fieldText(key: string, value: LogFields[string]): string {
   if (SECRET_FIELDS.includes(key)) return '<redacted>';
   const text = String(value);
   // JSON.stringify does not escape DEL, C1 control characters or line separators.
-  return /^[^\s"=\p{Cc}]+$/u.test(text) ? printable(text) : printable(JSON.stringify(text));
+  return /^[^\s"=\p{Cc}]+$/u.test(text)
+    ? escapeUnprintable(text)
+    : escapeUnprintable(JSON.stringify(text));
 }
 
 /** Formats a timestamp in local time, such as `2022/04/06 12:30:00.123456`. */
@@ -70,7 +75,7 @@ function timestamp(wallMs: number): string {
  * Creates the JSON log writer. pino is loaded on demand, because it uses about 9 MB and most hosts
  * log text.
  */
-function jsonEmitter({ clock, write }: LogModules): Emit {
+function jsonEmitter({ clock, write }: LogDeps): Emit {
   const { pino } = createRequire(import.meta.url)('pino') as typeof import('pino');
   let current: LogThreshold = 'info';
   const logger = pino(
@@ -84,7 +89,7 @@ function jsonEmitter({ clock, write }: LogModules): Emit {
     },
     // JSON does not escape C1 control characters, which terminals interpret. Escaping them does not
     // change the parsed value.
-    { write: (line: string) => write(`${printable(line.trimEnd())}\n`, current) },
+    { write: (line: string) => write(`${escapeUnprintable(line.trimEnd())}\n`, current) },
   );
   return (level, text, fields) => {
     // Log bigints as strings, because JSON numbers cannot represent all 64-bit integers.

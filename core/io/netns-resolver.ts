@@ -18,7 +18,7 @@ import { basename, dirname, join, resolve } from 'node:path';
 import { readIfFile } from './edit-file.js';
 
 /** The DNS server address and search domain for a namespace. */
-export interface Resolver {
+export interface ResolverConfig {
   readonly address: string;
   readonly search: string;
 }
@@ -36,7 +36,7 @@ const isManagedFile = (file: string): boolean =>
 const MAX_LINKS = 40;
 
 /** Returns the paths of all resolv.conf files written by `setResolver`. */
-export function writtenResolvers(root: string): string[] {
+export function listManagedResolvConfs(root: string): string[] {
   const folder = `${root}${SETTINGS}`;
   const names = existsSync(folder) ? readdirSync(folder) : [];
   return names.map((name) => join(folder, name, 'resolv.conf')).filter(isManagedFile);
@@ -52,7 +52,7 @@ export const writableRoot = (): string => (existsSync('/proc/1/root/etc') ? '/pr
  * Returns `writableRoot()` if the inode identifies the initial network namespace, which owns the
  * host's files. Returns null otherwise.
  */
-export function hostRootOf(netnsInode: number): string | null {
+export function hostRootForNetns(netnsInode: number): string | null {
   try {
     return statSync('/proc/1/ns/net').ino === netnsInode ? writableRoot() : null;
   } catch {
@@ -64,7 +64,7 @@ export function hostRootOf(netnsInode: number): string | null {
  * Returns the path of a host file under `root`. Symlinks are resolved manually, because absolute
  * links would otherwise escape `root`.
  */
-export function hostFile(root: string, path: string): string {
+export function resolveHostPath(root: string, path: string): string {
   let at = path;
   for (let links = 0; links < MAX_LINKS; links++) {
     if (!lstatSync(`${root}${at}`, { throwIfNoEntry: false })?.isSymbolicLink()) break;
@@ -78,7 +78,11 @@ export function hostFile(root: string, path: string): string {
  * did not write are left unchanged. Returns an error message, or null on success.
  * @param root The path prefix of the host's file system.
  */
-export function setResolver(target: string, resolver: Resolver | null, root = ''): string | null {
+export function setResolver(
+  target: string,
+  resolver: ResolverConfig | null,
+  root = '',
+): string | null {
   const name = netnsName(target, root);
   if (name === null) return null;
   const file = join(`${root}${SETTINGS}`, name, 'resolv.conf');

@@ -12,7 +12,7 @@ import type { Scheduler } from './scheduler.js';
  * Descriptions of the optional listeners, keyed by the option that sets each address. DNS listeners
  * are handled in dns/io/listeners.ts.
  */
-export const OFFERS = {
+export const OPTIONAL_LISTENERS = {
   socket: 'control socket',
   'http-addr': 'control API',
   'status-addr': 'dashboard',
@@ -24,7 +24,7 @@ export const OFFERS = {
   proxy: 'Docker API proxy',
 } as const;
 
-export type Offer = keyof typeof OFFERS;
+export type OptionalListenerName = keyof typeof OPTIONAL_LISTENERS;
 
 const RETRY_MS = 5_000;
 
@@ -33,12 +33,12 @@ const RETRY_MS = 5_000;
  * attempt.
  * @param open Binds the listener, and rejects if the address is unavailable.
  */
-export async function offer(
-  option: Offer,
+export async function openOptionalListener(
+  option: OptionalListenerName,
   open: () => Promise<unknown>,
   { scheduler, health }: { readonly scheduler: Scheduler; readonly health: Health },
 ): Promise<void> {
-  const what = OFFERS[option];
+  const what = OPTIONAL_LISTENERS[option];
   let end = (): void => {};
   const attempt = async (): Promise<void> => {
     try {

@@ -62,11 +62,11 @@ export async function replaceFile(
     await file.close();
   }
   await rename(temporary, path);
-  await syncFolder(folder);
+  await syncDirectory(folder);
 }
 
 /** Syncs a directory so that newly created and renamed entries survive a power failure. */
-export async function syncFolder(path: string): Promise<void> {
+export async function syncDirectory(path: string): Promise<void> {
   const folder = await open(path, 'r');
   try {
     await folder.sync().catch(allowUnsynced);

@@ -3,11 +3,16 @@
 import type { z } from 'zod';
 import { RequestError } from '../errors.js';
 import type { GetEndpoint, PostEndpoint } from '../json-endpoint.js';
-import { type HttpRequest, type HttpResponse, type HttpRoute, send } from './http-routes.js';
+import {
+  type HttpRequest,
+  type HttpResponse,
+  type HttpRoute,
+  sendResponse,
+} from './http-routes.js';
 
 /** Returns whether a parameter is exactly `true`. Weave Net 2 accepts no other spelling. */
-export const isOn = (request: HttpRequest, name: string): boolean =>
-  parameters(request, name)[0] === 'true';
+export const isParameterTrue = (request: HttpRequest, name: string): boolean =>
+  parameterValues(request, name)[0] === 'true';
 
 /** The kinds of listener that the daemon has. Each serves its own subset of the routes. */
 export type ListenerKind = 'control' | 'status' | 'metrics' | 'policy-metrics';
@@ -48,7 +53,9 @@ export function getRoute<Query, Reply>(
     ...options,
     ...(query.length > 0 && { parameters: query }),
     handle: async (request, reply) => {
-      const values = Object.fromEntries(query.map((name) => [name, parameters(request, name)[0]]));
+      const values = Object.fromEntries(
+        query.map((name) => [name, parameterValues(request, name)[0]]),
+      );
       return sendJson(reply, await handle(values as Query, clientSignal(reply)));
     },
   };
@@ -79,16 +86,16 @@ type AcceptsBody<Schema extends z.ZodType, Body> = z.input<Schema> extends Body 
 const TEXT = 'text/plain; charset=utf-8';
 /** Sends a plain-text response. As in Weave Net 2, an empty response has no content type. */
 export const sendText = (reply: HttpResponse, status: number, text: string): void =>
-  send(reply, status, TEXT, text === '' ? null : text);
+  sendResponse(reply, status, TEXT, text === '' ? null : text);
 
 export const sendJsonText = (reply: HttpResponse, text: string, status = 200): void =>
-  send(reply, status, 'application/json', text);
+  sendResponse(reply, status, 'application/json', text);
 
 export const sendJson = (reply: HttpResponse, value: unknown, status = 200): void =>
   sendJsonText(reply, `${JSON.stringify(value)}\n`, status);
 
 /** Returns all values of a parameter, first from the form body and then from the query string. */
-export function parameters(request: HttpRequest, name: string): readonly string[] {
+export function parameterValues(request: HttpRequest, name: string): readonly string[] {
   const form = request.body instanceof URLSearchParams ? request.body.getAll(name) : [];
   return [...form, ...request.query.getAll(name)];
 }
@@ -106,8 +113,8 @@ export function refuseUnknownParameters(request: HttpRequest, known: readonly st
   throw new RequestError('unknown-parameter', `unknown parameter "${unknown}": ${expected}`);
 }
 
-export function switchParameter(request: HttpRequest, name: string): boolean {
-  const value = parameters(request, name)[0] ?? 'false';
+export function booleanParameter(request: HttpRequest, name: string): boolean {
+  const value = parameterValues(request, name)[0] ?? 'false';
   if (/^(1|t|true)$/i.test(value)) return true;
   if (/^(0|f|false|)$/i.test(value)) return false;
   throw new RequestError('bad-switch', `${name}: expected true or false`);

@@ -2,11 +2,11 @@
 
 import { errorText } from '../errors.js';
 import type { Health } from '../health.js';
-import { Repetition } from './shared-ticks.js';
+import { PeriodicTask } from './shared-ticks.js';
 
 export class Scheduler {
   readonly #health: Health;
-  readonly #repetitions = new Set<Repetition>();
+  readonly #repetitions = new Set<PeriodicTask>();
 
   constructor(health: Health) {
     this.#health = health;
@@ -14,7 +14,7 @@ export class Scheduler {
 
   /**
    * Runs a check periodically. A run is skipped while the previous one is still in progress.
-   * @param intervalMs See `Repetition` for the allowed values.
+   * @param intervalMs See `PeriodicTask` for the allowed values.
    * @param name The subject of the check, for example `the bridge`. It appears in the warning that
    *   is raised when the check fails twice in a row.
    * @param runNow Whether to start the first run immediately.
@@ -38,7 +38,7 @@ export class Scheduler {
       isRunning = false;
       if (this.#repetitions.has(repetition)) this.#health.set(`check of ${name}`, fault);
     };
-    const repetition = new Repetition(intervalMs, () => void check());
+    const repetition = new PeriodicTask(intervalMs, () => void check());
     this.#repetitions.add(repetition);
     if (runNow) void check();
     return () => {

@@ -4,11 +4,11 @@
  */
 const TICK_MS = 500;
 
-const repetitions = new Set<Repetition>();
+const repetitions = new Set<PeriodicTask>();
 let timer: NodeJS.Timeout | null = null;
 
 /** A periodic task, like `setInterval`, that does not keep the process alive. */
-export class Repetition {
+export class PeriodicTask {
   readonly #everyTicks: number;
   readonly #work: () => void;
   #ticksLeft: number;

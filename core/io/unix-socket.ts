@@ -73,7 +73,7 @@ const statOf = (path: string): Stats | undefined => statSync(path, { throwIfNoEn
  * @throws {WeaveError} `folder-deleted`, from a timer, to terminate the process. This happens if
  *   the socket's directory is a bind mount whose source was deleted, which only a restart can fix.
  */
-export function keepUnix(server: Server, path: string): void {
+export function keepUnixSocketBound(server: Server, path: string): void {
   const folder = dirname(path);
   let [file, directoryStats] = [statOf(path), statOf(folder)];
   let isBinding = false;

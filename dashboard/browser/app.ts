@@ -2,32 +2,38 @@
  * The dashboard's browser entry point. It polls the router for the overview every few seconds and
  * renders it.
  */
-import { LEVELS } from '../../api/host-health.js';
+import { HEALTH_LEVELS } from '../../api/host-health.js';
 import {
-  type NetworkPast,
+  type NetworkHistory,
   type Overview,
   OverviewEndpoints,
   type OverviewHost,
 } from '../../api/overview.js';
-import { namesOf, type Rates, ratesBetween, rateText, timeText } from '../../api/overview-texts.js';
+import {
+  computeThroughput,
+  formatBitRate,
+  formatHostList,
+  formatLatency,
+  type ThroughputRates,
+} from '../../api/overview-format.js';
 import { formatDuration } from '../../core/duration.js';
 import type { GetEndpoint } from '../../core/json-endpoint.js';
-import { Distances } from './distances.js';
-import { byId, copyable, html, show, svg } from './elements.js';
-import { hourCharts } from './hour.js';
-import { MAX_CORNERS } from './layout.js';
+import { copyButton, elementById, htmlElement, svgElement, updateChildren } from './elements.js';
+import { historyCharts } from './history-charts.js';
+import { MAX_MAP_HOSTS } from './layout.js';
 import { drawMap } from './map.js';
-import { Matrix } from './matrix.js';
+import { RttMatrix } from './matrix.js';
+import { RttTable } from './rtt-table.js';
 import {
   dropRow,
   eventRow,
+  expandTable,
   fillTable,
   flowRow,
   groupRow,
   hostButton,
   hostRow,
   problemItem,
-  showAll,
   workloadRow,
 } from './tables.js';
 
@@ -43,23 +49,23 @@ const MAX_OWN_WORKLOADS = 25;
 const MAX_EVENTS = 8;
 const ICON_COLOURS = { ok: '%230b7a75', warning: '%23b26a00', fault: '%23c4262e' };
 
-const search = byId('search') as HTMLInputElement;
-const place = byId('map-place');
-const map = svg('svg', {
+const search = elementById('search') as HTMLInputElement;
+const place = elementById('map-place');
+const map = svgElement('svg', {
   id: 'map',
   role: 'listbox',
   'aria-label': 'Hosts; use the arrow keys to navigate',
 });
-const matrix = new Matrix(showPair);
+const matrix = new RttMatrix(showPair);
 place.append(map, matrix.canvas);
 let overview: Overview | null = null;
 /** The selected host's peer name, or its address if the name is unknown. */
 let chosen: string | null = null;
-let rates: ReadonlyMap<string | null, Rates> = new Map();
+let rates: ReadonlyMap<string | null, ThroughputRates> = new Map();
 let lastMs = 0;
-let history: NetworkPast = { hosts: {}, roundTrips: {} };
+let history: NetworkHistory = { hosts: {}, roundTrips: {} };
 let historyMs = 0;
-const distances = new Distances();
+const distances = new RttTable();
 
 const hostsText = (count: number): string => `${count} ${count === 1 ? 'host' : 'hosts'}`;
 const idOf = ({ name, nickname }: OverviewHost): string => name ?? nickname;
@@ -79,7 +85,7 @@ function render(): void {
   }
   const index = hosts.findIndex((host) => idOf(host) === chosen);
   showSummary(overview);
-  const isLarge = hosts.length > MAX_CORNERS;
+  const isLarge = hosts.length > MAX_MAP_HOSTS;
   const state = {
     width: place.clientWidth,
     chosen: index < 0 ? null : index,
@@ -89,8 +95,9 @@ function render(): void {
   };
   document.body.classList.toggle('large', isLarge);
   map.toggleAttribute('hidden', isLarge);
-  for (const part of [matrix.canvas, byId('legend'), byId('pair')]) part.hidden = !isLarge;
-  byId('map-title').textContent = isLarge ? 'Round-trip times' : 'Map';
+  for (const part of [matrix.canvas, elementById('legend'), elementById('pair')])
+    part.hidden = !isLarge;
+  elementById('map-title').textContent = isLarge ? 'Round-trip times' : 'Map';
   if (isLarge) matrix.draw(overview, state);
   else drawMap(map, overview, state);
   const ranks = hosts.map(rankOf);
@@ -106,17 +113,17 @@ function render(): void {
   );
   const none = wanted === '' ? 'No workloads on this host or in DNS' : 'No matching workloads';
   fillTable('workloads', shown, (one) => workloadRow(one, hosts), none);
-  byId('flows-section').hidden = flows === null;
+  elementById('flows-section').hidden = flows === null;
   const busy = (flows ?? []).filter(({ from, to, service }) => matches(from, to, service));
   fillTable('flows', busy, flowRow, 'No active flows');
-  byId('groups-section').hidden = groups.length === 0;
+  elementById('groups-section').hidden = groups.length === 0;
   const listed = groups.filter(({ group, from, to }) => matches(group, ...from, ...to));
   fillTable('groups', listed, groupRow, 'No matching groups');
   fillTable('drops', drops, dropRow, 'None');
   const news = events.filter(({ host, text }) => matches(host, text));
   fillTable('events', news, eventRow, 'No events yet', MAX_EVENTS);
-  byId('removed').hidden = removed.length === 0;
-  byId('removed').textContent = `Removed from the network: ${removed.join(', ')}`;
+  elementById('removed').hidden = removed.length === 0;
+  elementById('removed').textContent = `Removed from the network: ${removed.join(', ')}`;
   showDetails(index);
 }
 
@@ -128,7 +135,7 @@ const hasRecovered = ({ name, level }: OverviewHost): boolean =>
  * Returns a host's sort priority. Unhealthy hosts come first, because long tables are truncated.
  */
 const rankOf = (host: OverviewHost, index: number): number =>
-  4 * LEVELS.indexOf(host.level) +
+  4 * HEALTH_LEVELS.indexOf(host.level) +
   2 * Number(distances.slow.has(index)) +
   Number(hasRecovered(host));
 
@@ -145,41 +152,46 @@ function showPair(from: number, to: number): void {
   const names = [from, to].map((at) => overview?.hosts[at]?.nickname ?? '');
   // Nicknames are untrusted, and the user will paste this command into a shell.
   const isPlain = from !== to && names.every((name) => /^\w[\w.-]*$/.test(name));
-  const trace = isPlain ? [html('p', {}, copyable(`weave trace ${names.join(' ')}`, 'code'))] : [];
-  show(byId('pair'), [html('p', {}, matrix.describe(from, to)), ...trace]);
+  const trace = isPlain
+    ? [htmlElement('p', {}, copyButton(`weave trace ${names.join(' ')}`, 'code'))]
+    : [];
+  updateChildren(elementById('pair'), [htmlElement('p', {}, matrix.describe(from, to)), ...trace]);
 }
 
 function showSummary(now: Overview): void {
   const { summary, problems, hosts } = now;
   const [self] = hosts;
-  const title = byId('summary');
+  const title = elementById('summary');
   // Setting the same text again would make screen readers repeat it.
   if (title.textContent !== summary.text) title.textContent = summary.text;
   title.className = summary.level;
   document.title = `${summary.text} · Weave Net`;
   const dot = `<circle cx='4' cy='4' r='4' fill='${ICON_COLOURS[summary.level]}'/>`;
   const icon = `<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'>${dot}</svg>`;
-  byId('icon').setAttribute('href', `data:image/svg+xml,${icon}`);
+  elementById('icon').setAttribute('href', `data:image/svg+xml,${icon}`);
   const own = [self?.address, self?.dnsName].flatMap((text) =>
-    text == null ? [] : copyable(text),
+    text == null ? [] : copyButton(text),
   );
-  show(byId('own'), [html('span', {}, self?.nickname ?? ''), ...own]);
+  updateChildren(elementById('own'), [htmlElement('span', {}, self?.nickname ?? ''), ...own]);
   const lines = [summaryStatistics(hosts), summaryNotes(now)].filter((line) => line.length > 0);
-  show(
-    byId('facts'),
-    lines.map((line) => html('p', {}, ...line.map((one) => html('span', {}, one)))),
+  updateChildren(
+    elementById('facts'),
+    lines.map((line) => htmlElement('p', {}, ...line.map((one) => htmlElement('span', {}, one)))),
   );
   const isAlone = hosts.length === 1;
   document.body.classList.toggle('alone', isAlone);
-  if (isAlone) (byId('add') as HTMLDetailsElement).open = true;
+  if (isAlone) (elementById('add') as HTMLDetailsElement).open = true;
   const items = problems.slice(0, MAX_PROBLEMS).map((problem, at) => {
-    const names = problem.hosts.length > 1 ? namesOf(now, problem.hosts) : null;
+    const names = problem.hosts.length > 1 ? formatHostList(now, problem.hosts) : null;
     const [first = 0] = problem.hosts;
     return problemItem(problem, [names ?? hostButton(hosts[first], first, `problem-${at}`)]);
   });
   const isTruncated = problems.length > items.length;
   const rest = 'More problems are not shown. The affected hosts are at the top of the host table.';
-  show(byId('problems'), [...items, ...(isTruncated ? [html('li', { class: 'note' }, rest)] : [])]);
+  updateChildren(elementById('problems'), [
+    ...items,
+    ...(isTruncated ? [htmlElement('li', { class: 'note' }, rest)] : []),
+  ]);
 }
 
 function summaryStatistics(hosts: readonly OverviewHost[]): string[] {
@@ -194,7 +206,7 @@ function summaryStatistics(hosts: readonly OverviewHost[]): string[] {
       : plain === 0
         ? ['Encrypted']
         : [plain === paths.length ? 'Not encrypted' : `${plain} unencrypted connections`]),
-    ...(median === undefined ? [] : [`${timeText(median)} median round trip`]),
+    ...(median === undefined ? [] : [`${formatLatency(median)} median round trip`]),
     ...(used === 0 ? [] : [`${used.toLocaleString('en')} addresses in use`]),
   ];
 }
@@ -209,20 +221,20 @@ function summaryNotes(now: Overview): string[] {
   const versions = countVersions(now.hosts).map(
     ([version, count]) => `${version} (${hostsText(count)})`,
   );
-  const slowest = timeText(slow[0]?.[1] ?? 0);
+  const slowest = formatLatency(slow[0]?.[1] ?? 0);
   return [
     slow.length > 0 &&
-      `Slower than the rest: ${namesOf(
+      `Slower than the rest: ${formatHostList(
         now,
         slow.map(([at]) => at),
       )} (${slow.length > 1 ? 'up to ' : ''}${slowest})`,
-    faulty.length > 0 && `Recovered in the last hour: ${namesOf(now, faulty)}`,
+    faulty.length > 0 && `Recovered in the last hour: ${formatHostList(now, faulty)}`,
     versions.length > 1 && `Versions differ: ${versions.join(', ')}`,
   ].filter((note) => note !== false);
 }
 
 function showDetails(index: number): void {
-  const details = byId('details');
+  const details = elementById('details');
   const host = overview?.hosts[index];
   details.hidden = host === undefined;
   if (host === undefined) return;
@@ -235,29 +247,32 @@ function showDetails(index: number): void {
   const size = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
   const facts: readonly (readonly [string, Node | string | null])[] = [
     ['Problem', fault || null],
-    ['Address', address && copyable(address)],
-    ['DNS name', dnsName && copyable(dnsName)],
-    ['Peer name', name && copyable(name)],
+    ['Address', address && copyButton(address)],
+    ['DNS name', dnsName && copyButton(dnsName)],
+    ['Peer name', name && copyButton(name)],
     ['Key', fingerprint],
     ['Version', version],
     ['Uptime', uptimeSeconds === null ? null : formatDuration(1000 * uptimeSeconds)],
-    ['Underlay', path && copyable(path.underlay)],
-    ['Traffic', rate && `${rateText(rate.sent)} sent, ${rateText(rate.received)} received`],
+    ['Underlay', path && copyButton(path.underlay)],
+    [
+      'Traffic',
+      rate && `${formatBitRate(rate.sent)} sent, ${formatBitRate(rate.received)} received`,
+    ],
     ['Path', path && `${path.overlay}, ${path.encrypted ? '' : 'not '}encrypted${size}`],
     ['Connections', hostsText(linkCount)],
     ['Addresses in use', addressesInUse === null ? null : String(addressesInUse)],
     ['Workloads', names.join(', ') || 'none with a name'],
   ];
-  show(details, [
-    html('h2', {}, host.nickname),
-    html(
+  updateChildren(details, [
+    htmlElement('h2', {}, host.nickname),
+    htmlElement(
       'dl',
       {},
       ...facts.flatMap(([term, text]) =>
-        text === null ? [] : [html('dt', {}, term), html('dd', {}, text)],
+        text === null ? [] : [htmlElement('dt', {}, term), htmlElement('dd', {}, text)],
       ),
     ),
-    ...(hour === undefined ? [] : hourCharts(hour)),
+    ...(hour === undefined ? [] : historyCharts(hour)),
   ]);
 }
 
@@ -281,13 +296,14 @@ async function refresh(): Promise<void> {
       history = await fetchJson(OverviewEndpoints.history);
       historyMs = nowMs;
     }
-    if (overview !== null) rates = ratesBetween(overview, next, (nowMs - lastMs) / 1000);
+    if (overview !== null) rates = computeThroughput(overview, next, (nowMs - lastMs) / 1000);
     [overview, lastMs] = [next, nowMs];
     distances.update(next.hosts, history.roundTrips);
     render();
   } catch {
-    byId('summary').textContent = 'The router is not responding; the data below is out of date';
-    byId('summary').className = 'fault';
+    elementById('summary').textContent =
+      'The router is not responding; the data below is out of date';
+    elementById('summary').className = 'fault';
   }
   setTimeout(refresh, INTERVAL_MS);
 }
@@ -298,7 +314,7 @@ function choose(element: Element | null): void {
   if (host === undefined) return;
   chosen = idOf(host) === chosen ? null : idOf(host);
   render();
-  byId('details').scrollIntoView({ block: 'nearest' });
+  elementById('details').scrollIntoView({ block: 'nearest' });
 }
 
 /**
@@ -321,7 +337,7 @@ document.addEventListener('click', ({ target }) => {
   const list = (target as Element).closest('[data-all]')?.getAttribute('data-all') ?? null;
   if (list === null) choose(target as Element);
   else {
-    showAll(list);
+    expandTable(list);
     render();
   }
 });

@@ -17,7 +17,7 @@ function fill(
   element.append(...children);
 }
 
-export function html(
+export function htmlElement(
   tag: string,
   attributes: Attributes = {},
   ...children: readonly (Node | string)[]
@@ -27,7 +27,7 @@ export function html(
   return element;
 }
 
-export function svg(
+export function svgElement(
   tag: string,
   attributes: Attributes = {},
   ...children: readonly (Node | string)[]
@@ -41,18 +41,18 @@ export function svg(
  * Creates a button that copies an address or a command when clicked. The click handler is in
  * app.ts.
  */
-export const copyable = (text: string, tag = 'span'): HTMLElement =>
-  html(
+export const copyButton = (text: string, tag = 'span'): HTMLElement =>
+  htmlElement(
     'button',
     { type: 'button', class: 'copy', title: 'Copy', 'data-key': `copy-${text}` },
-    html(tag, {}, text),
+    htmlElement(tag, {}, text),
   );
 
 /**
  * Returns the element with this ID.
  * @throws {Error} If the element does not exist.
  */
-export function byId(id: string): HTMLElement {
+export function elementById(id: string): HTMLElement {
   const element = document.getElementById(id);
   if (element === null) throw new Error(`element ${id} not found`);
   return element;
@@ -62,7 +62,7 @@ export function byId(id: string): HTMLElement {
  * Replaces the children of `parent`. Unchanged children stay in place, and keyboard focus is
  * restored.
  */
-export function show(parent: Element, children: readonly Element[]): void {
+export function updateChildren(parent: Element, children: readonly Element[]): void {
   const present = [...parent.children];
   const focused = document.activeElement;
   const at = present.findIndex((child) => child.contains(focused));

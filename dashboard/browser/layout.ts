@@ -9,20 +9,20 @@ interface Point {
   readonly y: number;
 }
 
-export interface Place extends Point {
+export interface HostPosition extends Point {
   /** The position of the host's label, relative to the host. */
   readonly label: Point & { readonly anchor: 'start' | 'middle' | 'end' };
 }
 
-export interface Layout {
+export interface MapLayout {
   /** The y coordinate of the map's top edge. */
   readonly top: number;
   readonly height: number;
-  readonly places: readonly Place[];
+  readonly places: readonly HostPosition[];
 }
 
 /** Maximum number of hosts on the map. Larger networks are shown as a matrix. */
-export const MAX_CORNERS = 12;
+export const MAX_MAP_HOSTS = 12;
 /** The distance between a host's marker and its label. */
 export const LABEL_GAP_PX = 13;
 const MARGIN_PX = 50;
@@ -31,11 +31,11 @@ const MARGIN_PX = 50;
  * Places `count` hosts on a circle that fits into a map of the given width, leaving room for
  * labels.
  */
-export function arrange(count: number, widthPx: number, labelWidthPx: number): Layout {
+export function layOutMap(count: number, widthPx: number, labelWidthPx: number): MapLayout {
   const radius = Math.min(Math.max(widthPx / 2 - labelWidthPx, 40), 190);
   // Two hosts are placed side by side.
   const start = count === 2 ? -Math.PI : -Math.PI / 2;
-  const places = Array.from({ length: count }, (_, index): Place => {
+  const places = Array.from({ length: count }, (_, index): HostPosition => {
     const angle = start + (2 * Math.PI * index) / count;
     const [x, y] = [round(radius * Math.cos(angle)), round(radius * Math.sin(angle))];
     if (Math.abs(x) < 1) return { x, y, label: { x: 0, y: y < 0 ? -32 : 24, anchor: 'middle' } };

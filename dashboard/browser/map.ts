@@ -2,9 +2,13 @@
  * Draws the network map: hosts on a circle, and connections as lines whose width shows the traffic.
  */
 import { LinkState, type Overview, type OverviewHost } from '../../api/overview.js';
-import { type Rates, STATE_TEXTS, timeText } from '../../api/overview-texts.js';
-import { show, svg } from './elements.js';
-import { arrange, LABEL_GAP_PX, type Place } from './layout.js';
+import {
+  formatLatency,
+  HOST_STATE_LABELS,
+  type ThroughputRates,
+} from '../../api/overview-format.js';
+import { svgElement, updateChildren } from './elements.js';
+import { type HostPosition, LABEL_GAP_PX, layOutMap } from './layout.js';
 
 /** The curvature of connection lines. Smaller values bend them further towards the centre. */
 const BEND = 0.4;
@@ -24,7 +28,7 @@ function widthOf(text: string, font = FONT): number {
  * Truncates text to fit a width in pixels. The middle is removed, because host names often differ
  * only at the end.
  */
-export function shorten(text: string, pixels: number, font = FONT): string {
+export function truncateToWidth(text: string, pixels: number, font = FONT): string {
   let short = text;
   for (let kept = text.length >> 1; kept > 0 && widthOf(short, font) > pixels; kept--) {
     short = `${text.slice(0, kept)}…${text.slice(-kept)}`;
@@ -38,7 +42,7 @@ export interface MapState {
   readonly chosen: number | null;
   /** The indexes of the hosts that match the search, or null if the search box is empty. */
   readonly found: ReadonlySet<number> | null;
-  readonly rates: ReadonlyMap<string | null, Rates>;
+  readonly rates: ReadonlyMap<string | null, ThroughputRates>;
 }
 
 export function drawMap(map: Element, overview: Overview, state: MapState): void {
@@ -50,11 +54,11 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
   const names = Math.min(wanted, 0.3 * width);
   // With a single host, reserve a position for the "next host" placeholder.
   const count = Math.max(2, hosts.length);
-  const { top, height, places } = arrange(count, width, names);
+  const { top, height, places } = layOutMap(count, width, names);
   map.setAttribute('viewBox', `${-width / 2} ${top} ${width} ${height}`);
   map.setAttribute('height', String(Math.ceil(height)));
   const nodes = hosts.map((host, index) =>
-    svg(
+    svgElement(
       'g',
       {
         class: `${host.level} ${host.state}${found?.has(index) === false ? ' faded' : ''}`,
@@ -67,32 +71,32 @@ export function drawMap(map: Element, overview: Overview, state: MapState): void
         'aria-selected': `${index === chosen}`,
         'aria-label': `${host.nickname}, ${shortStatus(host)}`,
       },
-      svg('title', {}, `${host.nickname}: ${shortStatus(host)}`),
-      ...markOf(host.level, host.state),
-      ...labelOf(host, places[index] as Place, names),
+      svgElement('title', {}, `${host.nickname}: ${shortStatus(host)}`),
+      ...statusMarker(host.level, host.state),
+      ...labelOf(host, places[index] as HostPosition, names),
     ),
   );
   map.classList.toggle('choosing', chosen !== null);
   const next = hosts.length === 1 ? nextHost(places) : [];
-  show(map, [...linesOf(overview, places, state), ...next, ...nodes]);
+  updateChildren(map, [...linesOf(overview, places, state), ...next, ...nodes]);
 }
 
 /** Returns a short status for a host: its packet loss, RTT or state. */
 function shortStatus({ state, path }: OverviewHost): string {
   if (state === 'lossy') return `${path?.lossPercent} % loss`;
-  if (path === null || path.milliseconds === null) return STATE_TEXTS[state];
-  return timeText(path.milliseconds);
+  if (path === null || path.milliseconds === null) return HOST_STATE_LABELS[state];
+  return formatLatency(path.milliseconds);
 }
 
 const secondLineOf = (host: OverviewHost): string =>
   host.state === 'self' ? (host.address ?? 'this host') : shortStatus(host);
 
-function nextHost([from, to]: readonly Place[]): Element[] {
+function nextHost([from, to]: readonly HostPosition[]): Element[] {
   const { x = 0, y = 0 } = to ?? {};
   return [
-    svg('path', { class: 'next', d: `M${(from?.x ?? 0) + 12} ${y}H${x - 7}` }),
-    svg('circle', { class: 'next', cx: x, cy: y, r: 6 }),
-    svg('text', { class: 'measure', x: x + LABEL_GAP_PX, y: y + 4 }, 'next host'),
+    svgElement('path', { class: 'next', d: `M${(from?.x ?? 0) + 12} ${y}H${x - 7}` }),
+    svgElement('circle', { class: 'next', cx: x, cy: y, r: 6 }),
+    svgElement('text', { class: 'measure', x: x + LABEL_GAP_PX, y: y + 4 }, 'next host'),
   ];
 }
 
@@ -100,34 +104,37 @@ function nextHost([from, to]: readonly Place[]): Element[] {
  * Returns a host's marker. The shape shows the health level, so that it does not depend on colour
  * alone.
  */
-export function markOf(level: string, state: string): Element[] {
-  if (level === 'fault') return [svg('path', { class: 'mark', d: 'M-5 -5L5 5M5 -5L-5 5' })];
-  if (level === 'warning') return [svg('path', { class: 'mark', d: 'M0 -7L7.5 6H-7.5Z' })];
-  if (state !== 'self') return [svg('circle', { class: 'mark', r: 5.5 })];
-  return [svg('circle', { class: 'halo', r: 10 }), svg('circle', { class: 'mark', r: 5.5 })];
+export function statusMarker(level: string, state: string): Element[] {
+  if (level === 'fault') return [svgElement('path', { class: 'mark', d: 'M-5 -5L5 5M5 -5L-5 5' })];
+  if (level === 'warning') return [svgElement('path', { class: 'mark', d: 'M0 -7L7.5 6H-7.5Z' })];
+  if (state !== 'self') return [svgElement('circle', { class: 'mark', r: 5.5 })];
+  return [
+    svgElement('circle', { class: 'halo', r: 10 }),
+    svgElement('circle', { class: 'mark', r: 5.5 }),
+  ];
 }
 
-function labelOf(host: OverviewHost, { label }: Place, room: number): Element[] {
+function labelOf(host: OverviewHost, { label }: HostPosition, room: number): Element[] {
   const { x, y, anchor } = label;
   const [name, second] = [host.nickname, secondLineOf(host)].map((text) =>
-    shorten(text, room - LABEL_GAP_PX),
+    truncateToWidth(text, room - LABEL_GAP_PX),
   ) as [string, string];
   return [
-    svg('text', { x, y, 'text-anchor': anchor }, name),
-    svg('text', { x, y: y + 15, 'text-anchor': anchor, class: 'measure' }, second),
+    svgElement('text', { x, y, 'text-anchor': anchor }, name),
+    svgElement('text', { x, y: y + 15, 'text-anchor': anchor, class: 'measure' }, second),
   ];
 }
 
 function linesOf(
   { hosts, links }: Overview,
-  places: readonly Place[],
+  places: readonly HostPosition[],
   { chosen, rates }: MapState,
 ): Element[] {
   const working: Element[] = [];
   const failing: Element[] = [];
   const direct = new Set<number>();
   const draw = (from: number, to: number, kind: string): void => {
-    const [a, b] = [places[from], places[to]] as [Place, Place];
+    const [a, b] = [places[from], places[to]] as [HostPosition, HostPosition];
     if (from === 0 || to === 0) direct.add(from + to);
     const { sent = 0, received = 0 } = rates.get(hosts[from + to]?.name ?? null) ?? {};
     const load = from === 0 || to === 0 ? sent + received : 0;
@@ -135,7 +142,7 @@ function linesOf(
     const width = 1 + Math.max(0, Math.floor(Math.log10(load + 1) - 3));
     const isChosen = from === chosen || to === chosen;
     (kind === 'works' ? working : failing).push(
-      svg('path', {
+      svgElement('path', {
         class: `link ${kind}${isChosen ? ' chosen' : ''}`,
         'stroke-width': kind === 'works' ? width : 2.5,
         d: `M${a.x} ${a.y}Q${BEND * (a.x + b.x)} ${BEND * (a.y + b.y)} ${b.x} ${b.y}`,

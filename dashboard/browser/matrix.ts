@@ -4,9 +4,9 @@
  * colour.
  */
 import { LinkState, type Overview } from '../../api/overview.js';
-import { STATE_TEXTS, timeText } from '../../api/overview-texts.js';
-import type { Distances } from './distances.js';
-import { shorten } from './map.js';
+import { formatLatency, HOST_STATE_LABELS } from '../../api/overview-format.js';
+import { truncateToWidth } from './map.js';
+import type { RttTable } from './rtt-table.js';
 
 /** Above this number of hosts, only the local, unhealthy and slow hosts are labelled. */
 const MAX_NAMED = 50;
@@ -21,18 +21,18 @@ const GAP_FROM_PX = 6;
 const EDGE_PX = 3;
 const FONT = '11px system-ui, sans-serif';
 
-export interface MatrixState {
+export interface RttMatrixState {
   readonly width: number;
   readonly chosen: number | null;
   readonly found: ReadonlySet<number> | null;
-  readonly distances: Distances | null;
+  readonly distances: RttTable | null;
 }
 
-export class Matrix {
+export class RttMatrix {
   readonly canvas = document.createElement('canvas');
   readonly #onPair: (from: number, to: number) => void;
   #overview: Overview | null = null;
-  #state: MatrixState = { width: 0, chosen: null, found: null, distances: null };
+  #state: RttMatrixState = { width: 0, chosen: null, found: null, distances: null };
   /** Host indexes in display order. */
   #order: readonly number[] = [];
   #orderedBy: unknown;
@@ -69,13 +69,13 @@ export class Matrix {
     });
   }
 
-  draw(overview: Overview, state: MatrixState): void {
+  draw(overview: Overview, state: RttMatrixState): void {
     const { length: count } = overview.hosts;
     this.#overview = overview;
     this.#state = state;
     // Reorder only when the host count or the history changes, so that rows don't move on every
     // poll.
-    const pages = state.distances?.pages;
+    const pages = state.distances?.records;
     if (count !== this.#order.length || pages !== this.#orderedBy) {
       this.#order = orderBySite(count, this.#between);
       this.#orderedBy = pages;
@@ -92,18 +92,18 @@ export class Matrix {
     const overview = this.#overview;
     if (overview === null) return '';
     const [a, b] = [overview.hosts[from], overview.hosts[to]];
-    if (from === to) return `${a?.nickname}: ${STATE_TEXTS[a?.state ?? 'self']}`;
+    if (from === to) return `${a?.nickname}: ${HOST_STATE_LABELS[a?.state ?? 'self']}`;
     const milliseconds = this.#between(from, to);
     const own = from === 0 ? b : to === 0 ? a : undefined;
     const { lossPercent = null, overlay = null } = own?.path ?? {};
     const isDegraded = degradedLinks(overview).has(keyOf(from, to, overview.hosts.length));
     const gone = [a, b].find((host) => host?.level === 'fault');
     const parts = gone
-      ? [`${gone.nickname} is ${STATE_TEXTS[gone.state]}`]
+      ? [`${gone.nickname} is ${HOST_STATE_LABELS[gone.state]}`]
       : [
-          own ? STATE_TEXTS[own.state] : isDegraded ? 'degraded connection' : null,
+          own ? HOST_STATE_LABELS[own.state] : isDegraded ? 'degraded connection' : null,
           overlay,
-          milliseconds === null ? 'not measured' : timeText(milliseconds),
+          milliseconds === null ? 'not measured' : formatLatency(milliseconds),
           lossPercent === null ? null : `${lossPercent} % loss`,
         ];
     return `${a?.nickname} – ${b?.nickname}: ${parts.filter((part) => part !== null).join(', ')}`;
@@ -204,7 +204,7 @@ export class Matrix {
       context.fillStyle = colourOf(level === 'ok' ? 'front' : level);
       if (level === 'fault') fill(row, 0, count);
       const y = (topOf(row) + topOf(row + 1)) / 2;
-      if (named.has(at)) context.fillText(shorten(nickname, left - 6, FONT), 0, y);
+      if (named.has(at)) context.fillText(truncateToWidth(nickname, left - 6, FONT), 0, y);
     }
     context.globalAlpha = 1;
     if (this.#cursor === null) return;

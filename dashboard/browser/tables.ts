@@ -1,7 +1,7 @@
 /**
  * Renders the dashboard's tables of hosts, workloads, flows, multicast groups, drops and events.
  */
-import type { Level } from '../../api/host-health.js';
+import type { HealthLevel } from '../../api/host-health.js';
 import type {
   HostHistory,
   NetworkEvent,
@@ -13,16 +13,16 @@ import type {
   OverviewWorkload,
 } from '../../api/overview.js';
 import {
-  eventText,
-  type Rates,
-  rateText,
-  STATE_TEXTS,
-  timeText,
-} from '../../api/overview-texts.js';
+  formatBitRate,
+  formatEventSuffix,
+  formatLatency,
+  HOST_STATE_LABELS,
+  type ThroughputRates,
+} from '../../api/overview-format.js';
 import { formatDuration } from '../../core/duration.js';
-import { byId, copyable, html, show, svg } from './elements.js';
-import { sparkline } from './hour.js';
-import { markOf } from './map.js';
+import { copyButton, elementById, htmlElement, svgElement, updateChildren } from './elements.js';
+import { sparkline } from './history-charts.js';
+import { statusMarker } from './map.js';
 
 /** Longer tables are truncated until the user clicks "Show all". */
 const MAX_ROWS = 40;
@@ -34,13 +34,13 @@ const expandedTables = new Set<string>();
  * heading.
  */
 const cell = (text: string | Node, kind = '', label = ''): HTMLElement =>
-  html('td', { ...(kind && { class: kind }), ...(label && { 'data-label': label }) }, text);
+  htmlElement('td', { ...(kind && { class: kind }), ...(label && { 'data-label': label }) }, text);
 
-const row = (...cells: readonly HTMLElement[]): HTMLElement => html('tr', {}, ...cells);
+const row = (...cells: readonly HTMLElement[]): HTMLElement => htmlElement('tr', {}, ...cells);
 
 /**
  * Renders the rows of a table, truncating long tables.
- * @param name The ID of the table body, which is also passed to `showAll`.
+ * @param name The ID of the table body, which is also passed to `expandTable`.
  * @param emptyText The text to show if there are no rows.
  */
 export function fillTable<Item>(
@@ -51,29 +51,29 @@ export function fillTable<Item>(
   most = MAX_ROWS,
 ): void {
   const isTruncated = all.length > most && !expandedTables.has(name);
-  const more = html(
+  const more = htmlElement(
     'button',
     { type: 'button', 'data-key': `all-${name}`, 'data-all': name },
     `Show all ${all.length}`,
   );
   const last = all.length === 0 ? emptyText : isTruncated ? more : null;
-  show(byId(name), [
+  updateChildren(elementById(name), [
     ...(isTruncated ? all.slice(0, Math.min(most, FIRST_ROWS)) : all).map(toRow),
-    ...(last === null ? [] : [row(html('td', { class: 'note', colspan: 9 }, last))]),
+    ...(last === null ? [] : [row(htmlElement('td', { class: 'note', colspan: 9 }, last))]),
   ]);
 }
 
-export const showAll = (name: string): unknown => expandedTables.add(name);
+export const expandTable = (name: string): unknown => expandedTables.add(name);
 
 /**
  * Returns a status icon. The shape shows the health level, so that it does not depend on colour
  * alone.
  */
-const mark = (level: Level, state = ''): Node =>
-  svg(
+const mark = (level: HealthLevel, state = ''): Node =>
+  svgElement(
     'svg',
     { class: `icon ${level} ${state}`, viewBox: '-9 -9 18 18', 'aria-hidden': 'true' },
-    ...markOf(level, state === 'self' ? '' : state),
+    ...statusMarker(level, state === 'self' ? '' : state),
   );
 
 /**
@@ -84,22 +84,22 @@ export function hostButton(host: OverviewHost | undefined, index: number, place:
   if (host === undefined) return document.createTextNode('unknown');
   const key = `${place}-${host.name ?? host.nickname}`;
   const attributes = { type: 'button', 'data-key': key, 'data-host': index };
-  return html('button', attributes, host.nickname);
+  return htmlElement('button', attributes, host.nickname);
 }
 
 /** Creates a row of the host table. The version is shown only if it differs from `usualVersion`. */
 export function hostRow(
   host: OverviewHost,
   index: number,
-  rates: Rates | undefined,
+  rates: ThroughputRates | undefined,
   hour: HostHistory | undefined,
   usualVersion: string | null,
 ): HTMLElement {
   const { level, state, path, address, version, uptimeSeconds: up } = host;
   const name = cell(hostButton(host, index, 'host'));
-  if (version !== null && version !== usualVersion) name.append(html('small', {}, version));
+  if (version !== null && version !== usualVersion) name.append(htmlElement('small', {}, version));
   const stateCell = cell(mark(level, state), `state ${level}`);
-  stateCell.append(STATE_TEXTS[state]);
+  stateCell.append(HOST_STATE_LABELS[state]);
   const { milliseconds: ms = null, lossPercent: loss = null } = path ?? {};
   const load = rates === undefined ? 0 : rates.sent + rates.received;
   const number = (text: string | null, label: string, kind = ''): HTMLElement =>
@@ -108,10 +108,10 @@ export function hostRow(
     name,
     stateCell,
     cell(hour === undefined ? '' : sparkline(hour), hour === undefined ? 'none' : 'hour'),
-    cell(address === null ? '–' : copyable(address), address === null ? 'none' : 'address'),
-    number(ms === null ? null : timeText(ms), 'RTT', state === 'slow' ? ' warning' : ''),
+    cell(address === null ? '–' : copyButton(address), address === null ? 'none' : 'address'),
+    number(ms === null ? null : formatLatency(ms), 'RTT', state === 'slow' ? ' warning' : ''),
     number(loss === null ? null : `${loss} %`, 'loss', state === 'lossy' ? ' warning' : ''),
-    number(load < 100 ? null : rateText(load), 'traffic'),
+    number(load < 100 ? null : formatBitRate(load), 'traffic'),
     number(up === null ? null : uptimeText(up), 'up'),
   );
 }
@@ -129,19 +129,24 @@ export function problemItem(
   { level, text, fix }: OverviewProblem,
   hosts: readonly (Node | string)[],
 ): HTMLElement {
-  const title = html('strong', {}, ...hosts, ':');
+  const title = htmlElement('strong', {}, ...hosts, ':');
   // If the fix contains no quoted command, the whole fix is a command.
   const quoted = fix === null || QUOTED.test(fix) ? fix : `'${fix}'`;
-  const remedy = quoted === null ? [] : [html('p', { class: 'fix' }, ...withCode(quoted))];
-  const body = html('div', {}, html('p', {}, title, ...withCode(` ${text}`)), ...remedy);
-  return html('li', { class: level }, mark(level), body);
+  const remedy = quoted === null ? [] : [htmlElement('p', { class: 'fix' }, ...withCode(quoted))];
+  const body = htmlElement(
+    'div',
+    {},
+    htmlElement('p', {}, title, ...withCode(` ${text}`)),
+    ...remedy,
+  );
+  return htmlElement('li', { class: level }, mark(level), body);
 }
 
 /** Matches a command in single quotes, but not an apostrophe inside a word. */
 const QUOTED = /(?<!\w)'([^']+)'(?!\w)/;
 
 const withCode = (text: string): (Node | string)[] =>
-  text.split(QUOTED).map((part, index) => (index % 2 === 1 ? copyable(part, 'code') : part));
+  text.split(QUOTED).map((part, index) => (index % 2 === 1 ? copyButton(part, 'code') : part));
 
 export const workloadRow = (
   { name, address, host }: OverviewWorkload,
@@ -149,15 +154,20 @@ export const workloadRow = (
 ): HTMLElement =>
   row(
     cell(name),
-    cell(copyable(address), 'address'),
+    cell(copyButton(address), 'address'),
     cell(hostButton(hosts[host ?? -1], host ?? -1, `on-${address}`)),
   );
 
 export function eventRow(event: NetworkEvent): HTMLElement {
   const { atSeconds, level, host } = event;
   // Events are in the past, so only the icon is coloured, not the text.
-  const sentence = html('td', {}, ...(level === 'ok' ? [] : [mark(level)]), html('b', {}, host));
-  sentence.append(eventText(event));
+  const sentence = htmlElement(
+    'td',
+    {},
+    ...(level === 'ok' ? [] : [mark(level)]),
+    htmlElement('b', {}, host),
+  );
+  sentence.append(formatEventSuffix(event));
   const when = cell(whenText(atSeconds), 'when');
   when.title = new Date(1000 * atSeconds).toLocaleString('en-GB');
   return row(when, sentence);
@@ -174,7 +184,12 @@ function whenText(seconds: number): string {
 }
 
 export const flowRow = ({ from, to, service, bytesPerSecond }: OverviewFlow): HTMLElement =>
-  row(cell(from), cell(to, '', 'to'), cell(service), cell(rateText(8 * bytesPerSecond), 'number'));
+  row(
+    cell(from),
+    cell(to, '', 'to'),
+    cell(service),
+    cell(formatBitRate(8 * bytesPerSecond), 'number'),
+  );
 
 export const groupRow = ({ group, from, to }: OverviewGroup): HTMLElement =>
   row(cell(group), cell(from.join('; ')), cell(to.join('; ') || 'nobody'));

@@ -13,9 +13,9 @@ import { existsSync, mkdirSync, statSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseProgramOptions } from '../../core/io/program-options.js';
+import { buildBunPrograms } from './bun-programs.js';
 import { buildDebianPackage } from './debian-package.js';
 import { buildNodePrograms } from './node-programs.js';
-import { buildQuickStarters } from './quick-starters.js';
 import { buildRpmPackage } from './rpm-package.js';
 
 const hasTool = (name: string): boolean =>
@@ -50,7 +50,7 @@ if (architectures.length === 0 || !['', 'bun', 'node'].includes(values.only)) {
   console.error('--architecture must be x64, arm64 or all, and --only must be bun or node.');
   process.exit(2);
 }
-if (values.only !== 'node') built.push(...buildQuickStarters(dist, out, cache, architectures));
+if (values.only !== 'node') built.push(...buildBunPrograms(dist, out, cache, architectures));
 if (values.only !== 'bun') {
   for (const architecture of architectures) {
     console.error(`Building the packages for ${architecture} …`);

@@ -13,9 +13,9 @@ import { neededLibraries } from './native-code.js';
 import {
   compress,
   DESCRIPTION,
+  type DistributionLayout,
   DOCUMENTATION,
   fillSystemTree,
-  type Layout,
   MAINTAINER,
   normalizeModes,
   PACKAGE_NAME,
@@ -28,7 +28,7 @@ const DEBIAN_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'amd64',
   arm64: 'arm64',
 };
-const LAYOUT: Layout = { zshCompletions: 'usr/share/zsh/vendor-completions' };
+const LAYOUT: DistributionLayout = { zshCompletions: 'usr/share/zsh/vendor-completions' };
 
 const COPYRIGHT = `Weave Net in TypeScript
 

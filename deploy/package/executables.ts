@@ -6,7 +6,7 @@ export type Architecture = 'x64' | 'arm64';
  * Short-lived programs that are executed for every CNI call. They are built with Bun, which starts
  * faster than Node.
  */
-export const QUICK_STARTERS: readonly { readonly name: string; readonly entry: string }[] = [
+export const BUN_PROGRAMS: readonly { readonly name: string; readonly entry: string }[] = [
   { name: 'weave-net', entry: 'cni/plugin/weave-net-bun.js' },
 ];
 

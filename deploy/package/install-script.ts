@@ -12,7 +12,7 @@ const LOCK_POLL_SECONDS = 2;
  * Returns the content of install.sh.
  * @param publicKey The ASCII-armoured release key, which apt and dnf can read without gpg.
  */
-export const installer = (publicKey: string): string => `#!/bin/sh
+export const renderInstallScript = (publicKey: string): string => `#!/bin/sh
 { # The shell runs nothing before the closing brace, so a truncated download is a syntax error.
 
 # Adds the Weave Net repository to apt or dnf, and installs the package. It is safe to run again.

@@ -5,7 +5,7 @@
  * file. Those files take precedence over the packaged ones.
  * @param root A file system prefix, for tests.
  */
-export function whereOriginalRemains(root = ''): string {
+export function findLegacyFilesScript(root = ''): string {
   const files = ['/usr/local/bin/weave', '/etc/systemd/system/weave.service'];
   const paths = files.map((path) => `${root}${path}`).join(' ');
   return `original=$(grep -lsE 'WEAVEDB_IMAGE|docker attach weave' ${paths} || true)\n`;
@@ -24,7 +24,7 @@ if [ ! "$is_update" ] && [ ! -e /etc/weave/weave.yaml ] && [ ! -e ${DEFAULT_PASS
   (umask 077; : > ${DEFAULT_PASSWORD_PATH})
   echo "To start a new network, run 'weave launch'. It prints the command for joining other hosts."
 fi
-${whereOriginalRemains()}if [ -n "$original" ]; then
+${findLegacyFilesScript()}if [ -n "$original" ]; then
   echo "These Weave Net 2 files override this version's; move them away first:" $original
 fi
 if [ -d /run/systemd/system ]; then
@@ -43,7 +43,7 @@ fi
  */
 export const LEAVE_NETWORK = `  /usr/bin/weave reset >/dev/null 2>&1 \\
     || /usr/bin/weave reset --force >/dev/null 2>&1 || true
-  ${whereOriginalRemains()}  case $original in
+  ${findLegacyFilesScript()}  case $original in
     *.service) ;;
     *) if [ -d /run/systemd/system ]; then systemctl disable --now weave.service || true; fi ;;
   esac

@@ -5,9 +5,9 @@
  */
 
 import { COMMAND_GROUPS } from '../../cli/command-list.js';
-import { commandOptions } from '../../cli/help.js';
+import { GLOBAL_OPTIONS } from '../../cli/help.js';
 import type { OptionSpec } from '../../core/option-spec.js';
-import { NOT_IN_FILE } from '../../router/options/option-sources.js';
+import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.js';
 import { optionGroups } from '../../router/options/option-table.js';
 
 /**
@@ -36,7 +36,7 @@ const FILES =
   '.TP\n.I /etc/weave/password\nThe network password.\n' +
   '.TP\n.I /var/lib/weave\nStored state.\n';
 
-export function weavePage(version: string): string {
+export function weaveManPage(version: string): string {
   const commands = COMMAND_GROUPS.map(([title, group]) => {
     const entries = group.map(({ usage, summary, options = [] }) => {
       const forms = usage.map((form) => `.B weave ${escaped(form)}\n`).join('.br\n');
@@ -46,7 +46,7 @@ export function weavePage(version: string): string {
     });
     return `.SS ${title}\n${entries.join('')}`;
   });
-  const shared = commandOptions.map(([left, meaning]) => item(left, sentence(meaning)));
+  const shared = GLOBAL_OPTIONS.map(([left, meaning]) => item(left, sentence(meaning)));
   return (
     `${page('weave', 8, 'control the overlay network of this host', version)}.SH SYNOPSIS\n` +
     '.B weave\n[OPTION...] COMMAND [ARGUMENT...]\n.SH DESCRIPTION\n' +
@@ -69,14 +69,14 @@ function optionSections(isListed: IsListed, name: (option: string, spec: OptionS
       const items = listed.map(([option, spec]) => {
         const fallback = spec.switch || spec.default === '' ? '' : ` Default: ${spec.default}.`;
         const variable = spec.env === undefined ? '' : ` Variable: ${spec.env}.`;
-        return item(name(option, spec), sentence(spec.meaning) + fallback + variable);
+        return item(name(option, spec), sentence(spec.description) + fallback + variable);
       });
       return items.length === 0 ? '' : `.SS ${title}\n${items.join('')}`;
     })
     .join('');
 }
 
-export function weaverPage(version: string): string {
+export function weaverManPage(version: string): string {
   const options = optionSections(
     () => true,
     (name, spec) => `${name.length === 1 ? '-' : '--'}${name}${spec.switch ? '' : ' VALUE'}`,
@@ -93,7 +93,7 @@ export function weaverPage(version: string): string {
   );
 }
 
-export function pluginPage(version: string): string {
+export function pluginManPage(version: string): string {
   return (
     `${page('weave-net', 8, 'CNI plugin for Weave Net', version)}.SH DESCRIPTION\n` +
     'Container runtimes run this plugin to attach containers to the overlay network. It reads its\n' +
@@ -103,9 +103,9 @@ export function pluginPage(version: string): string {
   );
 }
 
-export function settingsPage(version: string): string {
+export function settingsManPage(version: string): string {
   const options = optionSections(
-    (name) => NOT_IN_FILE[name] === undefined,
+    (name) => COMMAND_LINE_ONLY_OPTIONS[name] === undefined,
     (name, spec) => `${name}: ${spec.switch ? 'true|false' : 'VALUE'}`,
   );
   return (

@@ -27,7 +27,7 @@ The public key is also in the repository, in \`deploy/${PUBLIC_KEY}\`.
  * Extracts the release notes from the changelog. A prerelease uses the section of its final
  * version. Throws if the section is missing.
  */
-export function notesOf(changelog: string, version: string): string {
+export function extractReleaseNotes(changelog: string, version: string): string {
   const [final = ''] = version.split('-');
   const section = changelog.split(/^(?=## )/m).find((text) => text.startsWith(`## ${final}\n`));
   if (section === undefined) throw new Error(`CHANGELOG.md has no section "## ${final}"`);

@@ -6,7 +6,7 @@
 import { execFileSync } from 'node:child_process';
 import { copyFileSync, mkdirSync, readdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { installer } from './install-script.js';
+import { renderInstallScript } from './install-script.js';
 
 const SECTIONS = { Origin: 'Weave Net', Label: 'Weave Net', Suite: 'stable' };
 
@@ -40,5 +40,5 @@ export function buildRepository(
   const index = join(out, 'repodata/repomd.xml');
   writeFileSync(`${index}.asc`, sign('--detach-sign', index));
 
-  writeFileSync(join(out, 'install.sh'), installer(publicKey));
+  writeFileSync(join(out, 'install.sh'), renderInstallScript(publicKey));
 }

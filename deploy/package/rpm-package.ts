@@ -12,13 +12,13 @@ import { AFTER_INSTALLATION, LEAVE_NETWORK } from './maintainer-scripts.js';
 import { neededLibraries } from './native-code.js';
 import {
   DESCRIPTION,
+  type DistributionLayout,
   DOCUMENTATION,
   fillSystemTree,
-  type Layout,
   MAINTAINER,
   normalizeModes,
   PACKAGE_NAME,
-  type PackageFacts,
+  type PackageMetadata,
   type PackageTarget,
   SUMMARY,
   writeInto,
@@ -28,7 +28,7 @@ const RPM_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'x86_64',
   arm64: 'aarch64',
 };
-const LAYOUT: Layout = { zshCompletions: 'usr/share/zsh/site-functions' };
+const LAYOUT: DistributionLayout = { zshCompletions: 'usr/share/zsh/site-functions' };
 
 /**
  * Returns the entries of the `%files` section. Directories shared with other packages are excluded.
@@ -56,7 +56,7 @@ function libraryRequirements(tree: string): string[] {
     .sort();
 }
 
-function renderSpec({ version, license }: PackageFacts, tree: string): string {
+function renderSpec({ version, license }: PackageMetadata, tree: string): string {
   return `Name: ${PACKAGE_NAME}
 Version: ${version.replace('-', '~')}
 Release: 1

@@ -14,11 +14,11 @@ import {
 import { dirname, join, relative } from 'node:path';
 import { gzipSync } from 'node:zlib';
 import { COMMAND_GROUPS } from '../../cli/command-list.js';
-import { completion } from '../../cli/completion.js';
+import { generateCompletionScript } from '../../cli/completion.js';
 import { documentPaths } from '../manual-tables.js';
 import { type Architecture, NODE_PROGRAMS } from './executables.js';
 import { INVENTORY_FILES } from './inventory.js';
-import { pluginPage, settingsPage, weavePage, weaverPage } from './man-pages.js';
+import { pluginManPage, settingsManPage, weaveManPage, weaverManPage } from './man-pages.js';
 import { weaveCommand } from './weave-command.js';
 
 export const PACKAGE_NAME = 'weave-net';
@@ -36,11 +36,11 @@ export interface PackageTarget {
 }
 
 /** Installation paths that differ between distributions. */
-export interface Layout {
+export interface DistributionLayout {
   readonly zshCompletions: string;
 }
 
-export interface PackageFacts {
+export interface PackageMetadata {
   readonly version: string;
   readonly license: string;
 }
@@ -91,9 +91,9 @@ export function fillSystemTree(
   root: string,
   programs: string,
   tree: string,
-  layout: Layout,
-): PackageFacts {
-  const facts = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as PackageFacts;
+  layout: DistributionLayout,
+): PackageMetadata {
+  const facts = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as PackageMetadata;
   const { version } = facts;
   rmSync(tree, { recursive: true, force: true });
   const write = (path: string, content: string | Uint8Array): void =>
@@ -111,13 +111,19 @@ export function fillSystemTree(
   write('usr/lib/systemd/system/weave.service', unit);
   write('usr/lib/systemd/network/10-weave-net.network', NOT_FOR_NETWORKD);
   write('usr/lib/NetworkManager/conf.d/10-weave-net.conf', NOT_FOR_NETWORK_MANAGER);
-  write('usr/share/man/man8/weave.8.gz', compress(weavePage(version)));
-  write('usr/share/man/man8/weaver.8.gz', compress(weaverPage(version)));
-  write('usr/share/man/man8/weave-net.8.gz', compress(pluginPage(version)));
-  write('usr/share/man/man5/weave.yaml.5.gz', compress(settingsPage(version)));
-  write('usr/share/bash-completion/completions/weave', completion('bash', COMMAND_GROUPS));
-  write(`${layout.zshCompletions}/_weave`, completion('zsh', COMMAND_GROUPS));
-  write('usr/share/fish/vendor_completions.d/weave.fish', completion('fish', COMMAND_GROUPS));
+  write('usr/share/man/man8/weave.8.gz', compress(weaveManPage(version)));
+  write('usr/share/man/man8/weaver.8.gz', compress(weaverManPage(version)));
+  write('usr/share/man/man8/weave-net.8.gz', compress(pluginManPage(version)));
+  write('usr/share/man/man5/weave.yaml.5.gz', compress(settingsManPage(version)));
+  write(
+    'usr/share/bash-completion/completions/weave',
+    generateCompletionScript('bash', COMMAND_GROUPS),
+  );
+  write(`${layout.zshCompletions}/_weave`, generateCompletionScript('zsh', COMMAND_GROUPS));
+  write(
+    'usr/share/fish/vendor_completions.d/weave.fish',
+    generateCompletionScript('fish', COMMAND_GROUPS),
+  );
   for (const file of ['alerts.yaml', 'dashboard.json']) {
     write(`usr/share/${PACKAGE_NAME}/${file}`, readFileSync(join(root, 'deploy/prometheus', file)));
   }

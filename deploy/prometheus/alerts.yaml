@@ -4,14 +4,14 @@ groups:
   - name: weave-net
     rules:
       - alert: WeaveCutOff
-        expr: sum by (instance) (weave_faulty_hosts) > 0 unless sum by (instance) (weave_hosts{state=~"connected|unencrypted|relayed|slow|lossy"}) > 0
+        expr: sum by (instance) (weave_unreachable_hosts) > 0 unless sum by (instance) (weave_hosts{state=~"connected|unencrypted|relayed|slow|lossy"}) > 0
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has no working connection to any other peer."
           description: "Run 'weave doctor' to see the cause and the fix."
       - alert: WeaveConnectionsFailing
-        expr: weave_faulty_hosts > 0
+        expr: weave_unreachable_hosts > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -67,7 +67,7 @@ groups:
           summary: "Network policies are not being enforced on {{ $labels.instance }}."
           description: "Run 'weave status npc' to see the cause."
       - alert: WeavePoliciesOutdated
-        expr: weavenpc_api_failing > 0
+        expr: weavenpc_failing_watches > 0
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -9,20 +9,26 @@
 import { encode, RECURSION_DESIRED } from 'dns-packet';
 import type { Clock } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import { Repetition } from '../../core/io/shared-ticks.js';
+import { PeriodicTask } from '../../core/io/shared-ticks.js';
 import type { Cidr } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import type { Random } from '../../core/random.js';
 import { DnsCounters, type DnsCounts, type DropReason } from '../dns-counters.js';
-import { type Content, encodeAnswer, errorContent, judge, limitOf } from '../encode-answer.js';
+import {
+  classifyDnsQuery,
+  type DnsResponseContent,
+  encodeAnswer,
+  errorResponseContent,
+  maxResponseBytes,
+} from '../encode-answer.js';
 import type { NameTable } from '../name-table.js';
 import { MIN_UDP_BYTES, type Query, RCODES } from '../parse-query.js';
 import { QueryLimits } from '../query-limits.js';
 import { isServerAddress } from '../resolv-conf.js';
-import { Upstreams } from '../upstreams.js';
+import { UpstreamResolvers } from '../upstreams.js';
 import { Zone } from '../zone-answers.js';
-import { Forwarder } from './forwarder.js';
-import { Listeners, type ListenOptions } from './listeners.js';
+import { DnsForwarder } from './forwarder.js';
+import { DnsListeners, type ListenOptions } from './listeners.js';
 import type { Transport } from './query-upstream.js';
 import { ResolvConfFile } from './resolv-conf-file.js';
 import { ServedNetworks } from './served-networks.js';
@@ -42,7 +48,7 @@ export interface DnsServerOptions {
   readonly allowed: readonly string[];
 }
 
-export interface DnsServerModules {
+export interface DnsServerDeps {
   /** The name table that queries are answered from. */
   readonly table: NameTable;
   readonly overlayNetworks: () => readonly Cidr[];
@@ -87,37 +93,37 @@ interface Client {
 }
 
 export class DnsServer {
-  readonly #modules: DnsServerModules;
+  readonly #deps: DnsServerDeps;
   readonly #options: ListenOptions;
   readonly #counters = new DnsCounters();
   readonly #networks: ServedNetworks;
   readonly #limits: QueryLimits;
-  readonly #upstreams: Upstreams;
-  readonly #forwarder: Forwarder;
+  readonly #upstreams: UpstreamResolvers;
+  readonly #forwarder: DnsForwarder;
   readonly #zone: Zone;
-  readonly #listeners: Listeners;
+  readonly #listeners: DnsListeners;
   readonly #resolvConf: ResolvConfFile | null;
   readonly #resolvConfPath: string | null;
   #configured: readonly string[] = [];
-  #timer: Repetition | null = null;
+  #timer: PeriodicTask | null = null;
 
-  constructor(options: DnsServerOptions, modules: DnsServerModules) {
-    const { clock, random, log } = modules;
-    this.#modules = modules;
+  constructor(options: DnsServerOptions, deps: DnsServerDeps) {
+    const { clock, random, log } = deps;
+    this.#deps = deps;
     this.#options = options.listen;
     this.#networks = new ServedNetworks(options.allowed);
     this.#limits = new QueryLimits((address) => this.#networks.serves(address));
-    this.#upstreams = new Upstreams({
+    this.#upstreams = new UpstreamResolvers({
       random,
       onLoop: () => this.#counters.upstreamFailed('loop'),
     });
     const { upstreamTimeoutMs: timeoutMs, upstreamPort, ttlSeconds } = options;
-    this.#forwarder = new Forwarder(
+    this.#forwarder = new DnsForwarder(
       { timeoutMs, ...(upstreamPort === undefined ? {} : { port: upstreamPort }) },
       { upstreams: this.#upstreams, counters: this.#counters, clock, random },
     );
-    this.#zone = new Zone({ domain: options.domain, ttlSeconds }, modules);
-    this.#listeners = new Listeners(options.listen, {
+    this.#zone = new Zone({ domain: options.domain, ttlSeconds }, deps);
+    this.#listeners = new DnsListeners(options.listen, {
       log,
       isServed: (client) => this.#networks.serves(client),
       onDatagram: (message, address, send) => {
@@ -143,7 +149,7 @@ export class DnsServer {
   async start(): Promise<void> {
     await this.#listeners.refresh();
     this.#resolvConf?.start();
-    this.#timer = new Repetition(REFRESH_INTERVAL_MS, () => void this.refresh());
+    this.#timer = new PeriodicTask(REFRESH_INTERVAL_MS, () => void this.refresh());
   }
 
   async close(): Promise<void> {
@@ -161,7 +167,7 @@ export class DnsServer {
     // We must not forward queries to an address that we listen on ourselves.
     if (this.#listeners.addresses.join() !== before.join()) {
       this.#setUpstreams(this.#configured);
-      this.#modules.onAddresses?.(this.#listeners.addresses);
+      this.#deps.onAddresses?.(this.#listeners.addresses);
     }
     this.#probe();
   }
@@ -193,13 +199,13 @@ export class DnsServer {
    * the router.
    */
   async #handle(message: Buffer, client: Client): Promise<void> {
-    const { clock, log } = this.#modules;
+    const { clock, log } = this.#deps;
     const startedMs = clock.nowMs();
     try {
       await this.#serve(message, client, startedMs);
     } catch (error) {
       this.#drop('fault', client);
-      if (!this.#limits.mayTellError(client.address, startedMs)) return;
+      if (!this.#limits.allowErrorResponse(client.address, startedMs)) return;
       log.error('failed to handle DNS query', { code: errorCode(error), error: errorText(error) });
     }
   }
@@ -218,7 +224,9 @@ export class DnsServer {
       this.#drop('too-large', client);
       return;
     }
-    const verdict = judge(message, this.#zone, (name) => this.#upstreams.noteQuery(name));
+    const verdict = classifyDnsQuery(message, this.#zone, (name) =>
+      this.#upstreams.noteQuery(name),
+    );
     switch (verdict.kind) {
       case 'drop':
         this.#drop(verdict.reason, client);
@@ -227,7 +235,7 @@ export class DnsServer {
         await this.#forward(message, verdict.query, client, startedMs);
         return;
       case 'answer':
-        if (verdict.isError && !this.#limits.mayTellError(client.address, startedMs)) {
+        if (verdict.isError && !this.#limits.allowErrorResponse(client.address, startedMs)) {
           this.#drop('error-rate', client);
           return;
         }
@@ -235,9 +243,9 @@ export class DnsServer {
     }
   }
 
-  #answer(query: Query, content: Content, client: Client, startedMs: number): void {
-    const { clock, random } = this.#modules;
-    client.reply(encodeAnswer(query, content, limitOf(query, client.transport), random));
+  #answer(query: Query, content: DnsResponseContent, client: Client, startedMs: number): void {
+    const { clock, random } = this.#deps;
+    client.reply(encodeAnswer(query, content, maxResponseBytes(query, client.transport), random));
     this.#counters.answered(query.type, content.rcode, clock.nowMs() - startedMs);
   }
 
@@ -248,7 +256,7 @@ export class DnsServer {
   #refuseClient(message: Buffer, client: Client, nowMs: number): void {
     this.#counters.drop('stranger');
     const isQuery = message.length >= 12 && ((message[2] as number) & 0x80) === 0;
-    if (!isQuery || !this.#limits.mayTellError(client.address, nowMs)) {
+    if (!isQuery || !this.#limits.allowErrorResponse(client.address, nowMs)) {
       client.reply(null);
       return;
     }
@@ -266,12 +274,12 @@ export class DnsServer {
       limitBytes: query.edns?.udpBytes ?? MIN_UDP_BYTES,
     });
     if (typeof answer === 'string') {
-      this.#answer(query, errorContent(answer), client, startedMs);
+      this.#answer(query, errorResponseContent(answer), client, startedMs);
       return;
     }
     client.reply(answer);
     const rcode = rcodeText((answer[3] as number) & 15);
-    this.#counters.answered(query.type, rcode, this.#modules.clock.nowMs() - startedMs);
+    this.#counters.answered(query.type, rcode, this.#deps.clock.nowMs() - startedMs);
   }
 
   #drop(reason: DropReason, client: Client): void {
@@ -281,7 +289,7 @@ export class DnsServer {
 
   /** Sets the upstream resolvers, skipping host names and this server's own addresses. */
   #setUpstreams(servers: readonly string[]): void {
-    const { log } = this.#modules;
+    const { log } = this.#deps;
     const isNew = servers !== this.#configured;
     this.#configured = servers;
     // resolv.conf can only point at this server if clients reach it on port 53.
@@ -299,7 +307,7 @@ export class DnsServer {
   }
 
   #probe(): void {
-    for (const probe of this.#upstreams.dueProbes(this.#modules.clock.nowMs())) {
+    for (const probe of this.#upstreams.dueProbes(this.#deps.clock.nowMs())) {
       const questions = [{ type: 'TXT', name: probe.name }] as const;
       const query = encode({ type: 'query', flags: RECURSION_DESIRED, questions: [...questions] });
       void this.#forwarder.probe(probe.address, query).then((isAnswered) => {

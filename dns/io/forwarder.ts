@@ -14,7 +14,7 @@ import type { Random } from '../../core/random.js';
 import { randomBelow } from '../../core/random.js';
 import type { DnsCounters, UpstreamFailure } from '../dns-counters.js';
 import { HEADER_BYTES, MIN_UDP_BYTES, RCODES, type Rcode } from '../parse-query.js';
-import type { Upstreams } from '../upstreams.js';
+import type { UpstreamResolvers } from '../upstreams.js';
 import { queryUpstream, questionEnd, type Transport } from './query-upstream.js';
 
 /** Maximum number of forwarded queries in flight. Further queries are refused. */
@@ -31,38 +31,38 @@ export interface ForwarderOptions {
   readonly port?: number;
 }
 
-export interface ForwarderModules {
-  readonly upstreams: Upstreams;
+export interface ForwarderDeps {
+  readonly upstreams: UpstreamResolvers;
   readonly counters: DnsCounters;
   readonly clock: Clock;
   readonly random: Random;
 }
 
-export interface Forwarded {
+export interface ForwardedQueryClient {
   readonly client: string;
   readonly transport: Transport;
   /** Maximum UDP response size that the client accepts. */
   readonly limitBytes: number;
 }
 
-export class Forwarder {
+export class DnsForwarder {
   readonly #options: ForwarderOptions;
-  readonly #modules: ForwarderModules;
+  readonly #deps: ForwarderDeps;
   /** The client of each pending query. BOUNDED by MAX_PENDING. */
   readonly #pending = new Map<AbortController, string>();
   #closed = false;
 
-  constructor(options: ForwarderOptions, modules: ForwarderModules) {
+  constructor(options: ForwarderOptions, deps: ForwarderDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
    * Forwards a well-formed query. Returns the response with the client's query ID, or the error
    * code to send instead.
    */
-  async forward(query: Buffer, forwarded: Forwarded): Promise<Buffer | Rcode> {
-    const { counters } = this.#modules;
+  async forward(query: Buffer, forwarded: ForwardedQueryClient): Promise<Buffer | Rcode> {
+    const { counters } = this.#deps;
     const mine = [...this.#pending.values()].filter((client) => client === forwarded.client);
     const isFull = this.#pending.size >= MAX_PENDING || mine.length >= MAX_PENDING_PER_CLIENT;
     if (isFull || this.#closed) {
@@ -105,7 +105,7 @@ export class Forwarder {
     // Use a new random ID for each attempt, so that an attacker who sees one query cannot forge
     // responses to the others.
     const own = Buffer.from(query);
-    own.writeUInt16BE(randomBelow(this.#modules.random, 0x10000), 0);
+    own.writeUInt16BE(randomBelow(this.#deps.random, 0x10000), 0);
     return queryUpstream(own, { address, port, transport, timeoutMs, signal });
   }
 
@@ -113,8 +113,12 @@ export class Forwarder {
    * Queries the resolvers. Returns the first good response, or else the first error response, or
    * null if none replied.
    */
-  async #ask(query: Buffer, forwarded: Forwarded, signal: AbortSignal): Promise<Buffer | null> {
-    const { upstreams, clock } = this.#modules;
+  async #ask(
+    query: Buffer,
+    forwarded: ForwardedQueryClient,
+    signal: AbortSignal,
+  ): Promise<Buffer | null> {
+    const { upstreams, clock } = this.#deps;
     // Every attempt adds an abort listener, so the default listener limit would trigger a warning.
     setMaxListeners(0, signal);
     const once = upstreams.order(clock.nowMs());
@@ -154,10 +158,10 @@ export class Forwarder {
   async #askOne(
     query: Buffer,
     server: string,
-    { transport, limitBytes }: Forwarded,
+    { transport, limitBytes }: ForwardedQueryClient,
     signal: AbortSignal,
   ): Promise<Buffer | null> {
-    const { upstreams, clock } = this.#modules;
+    const { upstreams, clock } = this.#deps;
     try {
       const answer = await this.#exchange(query, server, transport, signal);
       upstreams.noteAnswer(server);
@@ -167,7 +171,7 @@ export class Forwarder {
       return await this.#exchange(query, server, 'tcp', signal).catch(() => answer);
     } catch (error) {
       if (signal.aborted) return null;
-      this.#modules.counters.upstreamFailed(failureOf(error));
+      this.#deps.counters.upstreamFailed(failureOf(error));
       upstreams.noteFailure(server, clock.nowMs());
       return null;
     }
@@ -192,7 +196,11 @@ function isRetryableError(answer: Buffer): boolean {
  * Restores the client's query ID in a response. A response that is too large is replaced by an
  * empty one with TC set.
  */
-function fitToClient(answer: Buffer, query: Buffer, { transport, limitBytes }: Forwarded): Buffer {
+function fitToClient(
+  answer: Buffer,
+  query: Buffer,
+  { transport, limitBytes }: ForwardedQueryClient,
+): Buffer {
   const isTooLong = transport === 'udp' && answer.length > limitBytes;
   const hasQuestion = answer.readUInt16BE(4) === 1;
   const keptBytes = hasQuestion ? questionEnd(answer) : HEADER_BYTES;

@@ -8,7 +8,7 @@ import { readFileSync } from 'node:fs';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import { errorCode } from '../../core/errors.js';
 import { ipBytes, parseIp } from '../../core/ip.js';
-import { whyTaken } from '../../core/listen-address.js';
+import { describeBindError } from '../../core/listen-address.js';
 import type { Logger } from '../../core/log.js';
 import { type LocalAddress, localAddresses } from './served-networks.js';
 import { listenTcp, type TcpHandler } from './tcp-listener.js';
@@ -32,7 +32,7 @@ export interface ListenOptions {
   readonly bridges?: readonly string[];
 }
 
-export interface ListenersModules {
+export interface ListenersDeps {
   readonly log: Logger;
   readonly onDatagram: UdpHandler;
   readonly onMessage: TcpHandler;
@@ -44,9 +44,9 @@ const MAX_ADDRESSES = 128;
 const LOOPBACK = '127.0.0.1';
 const WILDCARDS: readonly (string | null)[] = [null, '0.0.0.0', '::'];
 
-export class Listeners {
+export class DnsListeners {
   readonly #options: ListenOptions;
-  readonly #modules: ListenersModules;
+  readonly #deps: ListenersDeps;
   /** Open listeners, keyed by address. BOUNDED by MAX_ADDRESSES. */
   readonly #open = new Map<string, readonly Listener[]>();
   /** Error codes of the addresses that could not be bound. */
@@ -54,9 +54,9 @@ export class Listeners {
   #refreshing: Promise<void> = Promise.resolve();
   #closed = false;
 
-  constructor(options: ListenOptions, modules: ListenersModules) {
+  constructor(options: ListenOptions, deps: ListenersDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** The addresses that currently have listeners. */
@@ -69,7 +69,9 @@ export class Listeners {
    */
   get failures(): readonly string[] {
     const { port } = this.#options;
-    return [...this.#failed].map(([address, code]) => `${address} port ${port}: ${whyTaken(code)}`);
+    return [...this.#failed].map(
+      ([address, code]) => `${address} port ${port}: ${describeBindError(code)}`,
+    );
   }
 
   get port(): number {
@@ -142,7 +144,7 @@ export class Listeners {
   }
 
   async #listen(address: string): Promise<readonly Listener[]> {
-    const { onDatagram, onMessage, isServed, log } = this.#modules;
+    const { onDatagram, onMessage, isServed, log } = this.#deps;
     const tcp = await listenTcp(address, this.#options.port, onMessage, isServed);
     try {
       const udp = await listenUdp(address, tcp.port, onDatagram, (error) => {

@@ -5,9 +5,9 @@
 import { statSync } from 'node:fs';
 import { errorCode, errorText } from '../../core/errors.js';
 import { readIfFile } from '../../core/io/edit-file.js';
-import { Repetition } from '../../core/io/shared-ticks.js';
+import { PeriodicTask } from '../../core/io/shared-ticks.js';
 import type { Logger } from '../../core/log.js';
-import { nameServersOf } from '../resolv-conf.js';
+import { parseNameServers } from '../resolv-conf.js';
 
 /** Interval for polling the file for changes. */
 const CHECK_INTERVAL_MS = 2000;
@@ -19,7 +19,7 @@ export class ResolvConfFile {
   readonly #onServers: (servers: readonly string[]) => void;
   #seen = '';
   #lastError = '';
-  #timer: Repetition | null = null;
+  #timer: PeriodicTask | null = null;
 
   /**
    * Creates the watcher. `onServers` receives the listed name servers on start and after every
@@ -27,16 +27,16 @@ export class ResolvConfFile {
    */
   constructor(
     options: { readonly path: string },
-    modules: { readonly log: Logger; readonly onServers: (servers: readonly string[]) => void },
+    deps: { readonly log: Logger; readonly onServers: (servers: readonly string[]) => void },
   ) {
     this.#path = options.path;
-    this.#log = modules.log;
-    this.#onServers = modules.onServers;
+    this.#log = deps.log;
+    this.#onServers = deps.onServers;
   }
 
   start(intervalMs = CHECK_INTERVAL_MS): void {
     this.check();
-    this.#timer = new Repetition(intervalMs, () => this.check());
+    this.#timer = new PeriodicTask(intervalMs, () => this.check());
   }
 
   stop(): void {
@@ -55,7 +55,7 @@ export class ResolvConfFile {
       if (seen === this.#seen) return;
       const text = readIfFile(this.#path, MAX_FILE_BYTES);
       if (text === null) throw new Error(`not a file, or larger than ${MAX_FILE_BYTES} bytes`);
-      const servers = nameServersOf(text);
+      const servers = parseNameServers(text);
       this.#seen = seen;
       this.#lastError = '';
       this.#onServers(servers);

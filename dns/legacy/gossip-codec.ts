@@ -9,12 +9,12 @@ import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
 import { formatIpv4, type Ipv4, parseIpv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import {
+  compareInWireOrder,
   MAX_CONTAINER_ID_CHARS,
   MAX_HOSTNAME_CHARS,
   MAX_VERSION,
   type NameEntry,
   type NamesMessage,
-  orderOnWire,
 } from '../name-entry.js';
 
 const addressEntry = gob.struct('Entry', {
@@ -37,11 +37,11 @@ const isUsable = ({ Hostname, ContainerID, Version }: WireEntry): boolean =>
   ContainerID.length <= MAX_CONTAINER_ID_CHARS &&
   Version <= MAX_VERSION;
 
-export const addressCodec = {
+export const nameserverGossipCodec = {
   channel: 'nameserver',
   carries: ({ type }: NameEntry): boolean => type === 'A',
   encode({ timestamp, entries }: NamesMessage): Uint8Array {
-    const Entries = [...entries].sort(orderOnWire).map((entry) => ({
+    const Entries = [...entries].sort(compareInWireOrder).map((entry) => ({
       ContainerID: entry.containerId,
       Origin: entry.origin,
       Addr: parseIpv4(entry.data),

@@ -1,25 +1,25 @@
 /**
  * Implements the Weave Net 2 `nameserver` gossip channel, which delivers every host's A records to
- * legacy peers. Entries about hosts that publish signed name records (name-pages.ts) are relayed
+ * legacy peers. Entries about hosts that publish signed name records (dns/name-records.ts) are relayed
  * but not trusted.
  * Source: docs/reference/weavedns.md 4.
  */
 import type { Clock } from '../../core/clock.js';
-import { digestOf } from '../../core/crypto/digest.js';
-import { cutList } from '../../core/gob/cut.js';
+import { digest64 } from '../../core/crypto/digest.js';
+import { splitGobList } from '../../core/gob/split.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { PageBook } from '../../mesh/book/page.js';
 import type {
-  AnyChannel,
+  DigestibleState,
   GossipChannel,
   GossipData,
   GossipSender,
-  StateParts,
+  PartialGossipChannel,
 } from '../../mesh/gossip-channel.js';
-import { identityOf, isLive, type NameEntry, supersedes } from '../name-entry.js';
-import { NamePages } from '../name-pages.js';
-import type { Names } from '../names.js';
-import { addressCodec } from './gossip-codec.js';
+import type { RecordPubSub } from '../../mesh/records/record.js';
+import { isLive, type NameEntry, nameEntryKey, supersedes } from '../name-entry.js';
+import { NameRecordSync } from '../name-records.js';
+import type { NameRegistry } from '../names.js';
+import { nameserverGossipCodec } from './gossip-codec.js';
 
 /**
  * Maximum entries per message. This keeps a message to a few megabytes, below the control frame
@@ -40,7 +40,7 @@ const MAX_UPDATE_ENTRIES = 32;
  * A pending gossip update. BOUNDED by the size of the name table, because merging keeps one version
  * of each entry.
  */
-export class NamesNews implements GossipData {
+export class NameGossipUpdate implements GossipData {
   readonly #entries: Map<string, NameEntry>;
   /** The message's timestamp, in Unix seconds. */
   #timestamp: number;
@@ -65,17 +65,17 @@ export class NamesNews implements GossipData {
     const payloads: Uint8Array[] = [];
     for (let start = 0; start === 0 || start < all.length; start += ENTRIES_PER_MESSAGE) {
       const entries = all.slice(start, start + ENTRIES_PER_MESSAGE);
-      payloads.push(addressCodec.encode({ timestamp: this.#timestamp, entries }));
+      payloads.push(nameserverGossipCodec.encode({ timestamp: this.#timestamp, entries }));
     }
     return payloads;
   }
 
   merge(other: GossipData): GossipData {
-    if (!(other instanceof NamesNews))
+    if (!(other instanceof NameGossipUpdate))
       throw new Error('cannot merge DNS gossip with data from another channel');
-    let merged: NamesNews = this;
+    let merged: NameGossipUpdate = this;
     if (!this.#isExclusive) {
-      merged = new NamesNews(this.#entries.values(), this.#timestamp);
+      merged = new NameGossipUpdate(this.#entries.values(), this.#timestamp);
       merged.#isExclusive = true;
     }
     for (const entry of other.#entries.values()) addNewer(merged.#entries, entry);
@@ -94,30 +94,30 @@ export class NamesNews implements GossipData {
 }
 
 function addNewer(entries: Map<string, NameEntry>, entry: NameEntry): void {
-  const identity = identityOf(entry);
+  const identity = nameEntryKey(entry);
   const known = entries.get(identity);
   if (known === undefined || supersedes(entry, known)) entries.set(identity, entry);
 }
 
-export interface NameChannelModules {
-  readonly names: Names;
+export interface NameChannelDeps {
+  readonly names: NameRegistry;
   readonly clock: Clock;
 }
 
 class NameChannel implements GossipChannel {
-  readonly name = addressCodec.channel;
+  readonly name = nameserverGossipCodec.channel;
   /**
    * The gossip state has one part per origin peer, excluding peers that publish signed name
    * records.
    */
-  readonly parts: StateParts;
-  readonly #modules: NameChannelModules;
+  readonly parts: DigestibleState;
+  readonly #deps: NameChannelDeps;
   /** Cached digest of each origin's entries. BOUNDED by the number of origins in the table. */
   readonly #digests = new Map<PeerName, { readonly revision: number; readonly digest: bigint }>();
 
-  constructor(modules: NameChannelModules) {
-    this.#modules = modules;
-    const { table } = modules.names;
+  constructor(deps: NameChannelDeps) {
+    this.#deps = deps;
+    const { table } = deps.names;
     this.parts = {
       digests: () => this.#digestAll(),
       stateOf: (keys) =>
@@ -126,7 +126,7 @@ class NameChannel implements GossipChannel {
   }
 
   cut(payload: Uint8Array): Iterable<Uint8Array> {
-    return cutList(payload, PART_BYTES);
+    return splitGobList(payload, PART_BYTES);
   }
 
   /**
@@ -134,7 +134,7 @@ class NameChannel implements GossipChannel {
    * @throws {DecodeError} If the payload is malformed. The table is not changed in that case.
    */
   onGossip(payload: Uint8Array, _sender: PeerName, nowMs: number): GossipData | null {
-    const result = this.#modules.names.handleGossip(addressCodec.decode(payload), nowMs);
+    const result = this.#deps.names.handleGossip(nameserverGossipCodec.decode(payload), nowMs);
     return result === null ? null : this.news(result.news);
   }
 
@@ -143,8 +143,8 @@ class NameChannel implements GossipChannel {
    * clock skew.
    */
   onGossipBroadcast(payload: Uint8Array, _source: PeerName, nowMs: number): GossipData | null {
-    const message = addressCodec.decode(payload);
-    const result = this.#modules.names.handleGossip(message, nowMs);
+    const message = nameserverGossipCodec.decode(payload);
+    const result = this.#deps.names.handleGossip(message, nowMs);
     return result === null ? null : this.news(result.relayed, message.timestamp);
   }
 
@@ -152,23 +152,23 @@ class NameChannel implements GossipChannel {
   onGossipUnicast(): void {}
 
   completeState(): GossipData | null {
-    return this.news(this.#modules.names.table.all());
+    return this.news(this.#deps.names.table.all());
   }
 
   /** Builds a gossip update from the A records in `entries`, or returns null if there are none. */
   news(entries: Iterable<NameEntry>, timestamp = this.#nowS()): GossipData | null {
-    const carried = [...entries].filter(addressCodec.carries);
-    return carried.length === 0 ? null : new NamesNews(carried, timestamp);
+    const carried = [...entries].filter(nameserverGossipCodec.carries);
+    return carried.length === 0 ? null : new NameGossipUpdate(carried, timestamp);
   }
 
   #digestAll(): ReadonlyMap<PeerName, bigint> {
-    const { table, speaksForItself } = this.#modules.names;
+    const { table, publishesSignedNames } = this.#deps.names;
     const digests = new Map<PeerName, bigint>();
     for (const origin of this.#digests.keys()) {
       if (!table.origins.has(origin)) this.#digests.delete(origin);
     }
     for (const [origin, revision] of table.origins) {
-      if (speaksForItself(origin)) continue;
+      if (publishesSignedNames(origin)) continue;
       let known = this.#digests.get(origin);
       if (known?.revision !== revision) {
         known = { revision, digest: this.#digest(table.entriesOf(origin)) };
@@ -184,41 +184,43 @@ class NameChannel implements GossipChannel {
    * peers expire them at different times and a peer that never had the name does not need them.
    */
   #digest(entries: Iterable<NameEntry>): bigint {
-    const live = [...entries].filter((entry) => isLive(entry) && addressCodec.carries(entry));
+    const live = [...entries].filter(
+      (entry) => isLive(entry) && nameserverGossipCodec.carries(entry),
+    );
     if (live.length === 0) return 0n;
-    const texts = live.map((entry) => `${identityOf(entry)}\0${entry.version}`);
-    return digestOf(texts.sort().join('\n'));
+    const texts = live.map((entry) => `${nameEntryKey(entry)}\0${entry.version}`);
+    return digest64(texts.sort().join('\n'));
   }
 
   #nowS(): number {
-    return Math.floor(this.#modules.clock.wallMs() / 1000);
+    return Math.floor(this.#deps.clock.wallMs() / 1000);
   }
 }
 
 /** The parts of the mesh that DNS replication uses. */
 export interface NamesMesh {
-  readonly book: PageBook;
+  readonly records: RecordPubSub;
   readonly topology: { readonly peers: ReadonlyMap<PeerName, unknown> };
-  registerChannel(channel: AnyChannel): GossipSender;
+  registerChannel(channel: PartialGossipChannel): GossipSender;
 }
 
 /** Connects the name table to the mesh, to publish local names and receive those of other peers. */
-export function registerNames(mesh: NamesMesh, modules: NameChannelModules): void {
-  const { names } = modules;
-  const { book, topology } = mesh;
-  names.speaksForItself = (peer) => book.isAuthor(peer);
-  const pages = new NamePages(names, book);
-  const channel = new NameChannel(modules);
+export function registerNameReplication(mesh: NamesMesh, deps: NameChannelDeps): void {
+  const { names } = deps;
+  const { records, topology } = mesh;
+  names.publishesSignedNames = (peer) => records.isOrigin(peer);
+  const pages = new NameRecordSync(names, records);
+  const channel = new NameChannel(deps);
   const legacySender = mesh.registerChannel(channel);
   names.onBroadcast = (entries) => {
     // Skip the broadcast if there are no legacy peers. One that joins later gets the full table
     // from its neighbours.
-    const hasLegacyPeers = [...topology.peers.keys()].some((peer) => !book.isAuthor(peer));
+    const hasLegacyPeers = [...topology.peers.keys()].some((peer) => !records.isOrigin(peer));
     const news = hasLegacyPeers ? channel.news(entries) : null;
     if (news !== null) legacySender.broadcast(news);
     pages.write(entries);
   };
-  names.onNews = (entries) => {
+  names.onPendingAccepted = (entries) => {
     const news = channel.news(entries);
     if (news !== null) legacySender.neighbours(news);
   };

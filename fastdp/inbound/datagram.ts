@@ -3,13 +3,13 @@
  * allocation.
  */
 import { SocketAddress } from '../../core/socket-address.js';
-import { Opened } from '../keys/aead-keys.js';
+import { DecryptResult } from '../keys/aead-keys.js';
 import type { Link } from '../link/link.js';
 
 const EMPTY = new Uint8Array(0);
 const NOWHERE = new SocketAddress(4, 0, 0);
 
-export class Datagram {
+export class ReceivedDatagram {
   /** Receive buffer. The datagram is decrypted in place. */
   buffer: Uint8Array = EMPTY;
   offset = 0;
@@ -17,7 +17,7 @@ export class Datagram {
   from = NOWHERE;
   nowMs = 0;
   /** Result of batch decryption, or `notTried` if the datagram is still encrypted. */
-  opened: Opened = Opened.notTried;
+  opened: DecryptResult = DecryptResult.notTried;
   /** Link to the datagram's sender. Set once the datagram has been accepted. */
   link: Link | null = null;
 }

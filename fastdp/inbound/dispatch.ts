@@ -7,11 +7,11 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { DropReason } from '../drop-reason.js';
-import { isContactFrame } from '../link/contact-interface.js';
+import { isReachabilityFrame } from '../link/contact-interface.js';
 import type { Link } from '../link/link.js';
 import {
+  FRAGMENTATION_PROBE_MARKER,
   FRAGMENTATION_TEST_FRAME_BYTES,
-  FRAGMENTS_MARK,
   type RecordSink,
   readU32,
   recordDestination,
@@ -23,12 +23,12 @@ import {
   SEALED_HEADER_BYTES,
   SEALED_OVERHEAD_BYTES,
 } from '../packet/sealed-frame.js';
-import type { Pairs } from '../relayed-pairs.js';
+import type { RelayedPeers } from '../relayed-pairs.js';
 import type { Routes } from '../routes.js';
-import { Datagram } from './datagram.js';
-import { FlowRun } from './flow-run.js';
+import { ReceivedDatagram } from './datagram.js';
+import { InboundFlowCache } from './flow-run.js';
 import { LoopGuard } from './loop-guard.js';
-import { NO_LINK, type WriteModules, writeFrame, writeToBridge } from './write.js';
+import { NO_LINK, type WriteDeps, writeFrame, writeToBridge } from './write.js';
 
 export interface DispatchOptions {
   readonly localPeer: PeerName;
@@ -38,20 +38,20 @@ export interface DispatchOptions {
   readonly isLane?: boolean;
 }
 
-export interface DispatchModules extends WriteModules {
+export interface DispatchDeps extends WriteDeps {
   readonly routes: Routes;
-  readonly pairs: Pairs;
+  readonly pairs: RelayedPeers;
   /** High-resolution clock for RTT measurements, in milliseconds. */
   readonly preciseMs: () => number;
 }
 
 export class RecordDispatcher implements RecordSink {
   readonly #options: DispatchOptions;
-  readonly #modules: DispatchModules;
+  readonly #deps: DispatchDeps;
   readonly #frame = new Frame();
   /** The datagram being dispatched. */
-  #datagram = new Datagram();
-  readonly #run = new FlowRun();
+  #datagram = new ReceivedDatagram();
+  readonly #run = new InboundFlowCache();
   /**
    * Loop detection for relayed frames. Broadcasts use a separate guard, because the same ARP
    * request may be sent first as unicast and then as a broadcast.
@@ -60,13 +60,13 @@ export class RecordDispatcher implements RecordSink {
   /** Whether the current datagram may have queued actions on its link. */
   #linkTouched = false;
 
-  constructor(options: DispatchOptions, modules: DispatchModules) {
+  constructor(options: DispatchOptions, deps: DispatchDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** Starts a new datagram, whose `link` must be set. Call this before `handleRecord`. */
-  begin(datagram: Datagram): void {
+  begin(datagram: ReceivedDatagram): void {
     this.#datagram = datagram;
     this.#linkTouched = false;
   }
@@ -81,13 +81,13 @@ export class RecordDispatcher implements RecordSink {
   }
 
   handleRecord(buffer: Uint8Array, offset: number, frameBytes: number): void {
-    const { counters, macs } = this.#modules;
+    const { counters, macs } = this.#deps;
     const run = this.#run;
     if (run.continues(buffer, offset, frameBytes, this.#datagram, macs.changes)) {
       const link = this.#datagram.link as Link;
       link.traffic.framesReceived += 1;
       link.traffic.bytesReceived += frameBytes;
-      writeToBridge(this.#modules, buffer, offset, frameBytes, link.openChecksums);
+      writeToBridge(this.#deps, buffer, offset, frameBytes, link.partialChecksums);
       return;
     }
     run.end();
@@ -95,7 +95,7 @@ export class RecordDispatcher implements RecordSink {
   }
 
   /** Delivers a locally generated ICMP error as if it had been received from `source`. */
-  handleAnswer(
+  handleIcmpError(
     buffer: Uint8Array,
     frameBytes: number,
     source: PeerName,
@@ -105,11 +105,11 @@ export class RecordDispatcher implements RecordSink {
     const frame = parseFrame(new Frame(), buffer, 0, frameBytes);
     const { localPeer } = this.#options;
     if (destination === localPeer) {
-      writeFrame(this.#modules, frame, source, null, nowMs);
+      writeFrame(this.#deps, frame, source, null, nowMs);
     } else {
       // This cannot trigger another ICMP error: the packet is small IPv4 without DF, or IPv6 of at
       // most 1,280 bytes.
-      this.#modules.forwarding.unicast(frame, source, destination, null);
+      this.#deps.forwarding.unicast(frame, source, destination, null);
     }
   }
 
@@ -128,10 +128,10 @@ export class RecordDispatcher implements RecordSink {
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
     if (frame.special) return DropReason.specialMisdirected;
     // Frames from the kernel may have partial checksums.
-    frame.mayBeOpen = true;
+    frame.mayBePartial = true;
     if (destination !== localPeer) return this.#relay(frame, source, destination, null, nowMs);
     if (isSealedFrame(buffer, offset, frameBytes)) return this.#openFrame(source, null, nowMs);
-    writeFrame(this.#modules, frame, source, null, nowMs);
+    writeFrame(this.#deps, frame, source, null, nowMs);
     return DropReason.none;
   }
 
@@ -143,12 +143,13 @@ export class RecordDispatcher implements RecordSink {
     const link = datagram.link as Link;
     const { localPeer, strictSource, isLane } = this.#options;
     const frame = parseFrame(this.#frame, buffer, offset, frameBytes);
-    frame.mayBeOpen = link.openChecksums;
+    frame.mayBePartial = link.partialChecksums;
     if (frame.special) {
       if (source !== link.remotePeer || destination !== localPeer) {
         return DropReason.specialMisdirected;
       }
-      if (isContactFrame(frameBytes)) return this.#handleContact(link, buffer, offset, frameBytes);
+      if (isReachabilityFrame(frameBytes))
+        return this.#handleContact(link, buffer, offset, frameBytes);
     }
     const { from } = datagram;
     const remote = link.path.way?.remote;
@@ -160,7 +161,7 @@ export class RecordDispatcher implements RecordSink {
       this.#linkTouched = true;
     }
     if (frame.special) return this.#handleTest(link, buffer, offset, frameBytes);
-    const { routes } = this.#modules;
+    const { routes } = this.#deps;
     if (!routes.isKnown(source) || !routes.isKnown(destination)) return DropReason.unknownPeer;
     if (source === localPeer) return DropReason.sourceIsSelf;
     if (isLane === true) {
@@ -174,9 +175,9 @@ export class RecordDispatcher implements RecordSink {
     if (source !== link.remotePeer && isSealedFrame(buffer, offset, frameBytes)) {
       return this.#openFrame(source, link, nowMs);
     }
-    const modules = this.#modules;
-    if (writeFrame(modules, frame, source, link, nowMs)) {
-      this.#run.begin(buffer, offset, datagram, modules.macs.changes);
+    const deps = this.#deps;
+    if (writeFrame(deps, frame, source, link, nowMs)) {
+      this.#run.begin(buffer, offset, datagram, deps.macs.changes);
     }
     return DropReason.none;
   }
@@ -186,7 +187,7 @@ export class RecordDispatcher implements RecordSink {
    * frame arrived over VXLAN.
    */
   #openFrame(source: PeerName, from: Link | null, nowMs: number): DropReason {
-    const { pairs } = this.#modules;
+    const { pairs } = this.#deps;
     const { buffer, offset, bytes } = this.#frame;
     const reason = pairs.open(source, buffer, offset, bytes, nowMs);
     const frameBytes = bytes - SEALED_OVERHEAD_BYTES;
@@ -195,8 +196,8 @@ export class RecordDispatcher implements RecordSink {
     if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
     const frame = parseFrame(this.#frame, buffer, offset + SEALED_HEADER_BYTES, frameBytes);
     if (frame.special) return DropReason.specialMisdirected;
-    frame.mayBeOpen = true;
-    writeFrame(this.#modules, frame, source, from, nowMs, true);
+    frame.mayBePartial = true;
+    writeFrame(this.#deps, frame, source, from, nowMs, true);
     return DropReason.none;
   }
 
@@ -210,7 +211,7 @@ export class RecordDispatcher implements RecordSink {
     from: Link | null,
     nowMs: number,
   ): DropReason {
-    const { counters, forwarding } = this.#modules;
+    const { counters, forwarding } = this.#deps;
     if (this.#relayed.isLooping(frame, source, from?.connId ?? NO_LINK, nowMs)) {
       return DropReason.looping;
     }
@@ -232,10 +233,13 @@ export class RecordDispatcher implements RecordSink {
     this.#linkTouched = true;
     const { path, meter } = link;
     const { nowMs } = this.#datagram;
-    const taken = meter.handleFrame(buffer, offset, frameBytes, this.#modules.preciseMs());
+    const taken = meter.handleFrame(buffer, offset, frameBytes, this.#deps.preciseMs());
     if (taken === 'taken') return DropReason.none;
     if (taken === 'flood') return DropReason.testFlood;
-    if (link.openChecksums && readU32(buffer, offset + ETHERNET_HEADER_BYTES) === FRAGMENTS_MARK) {
+    if (
+      link.partialChecksums &&
+      readU32(buffer, offset + ETHERNET_HEADER_BYTES) === FRAGMENTATION_PROBE_MARKER
+    ) {
       return path.handleFragmentationTest(nowMs) ? DropReason.none : DropReason.testFlood;
     }
     if (frameBytes !== FRAGMENTATION_TEST_FRAME_BYTES) {

@@ -2,22 +2,22 @@
  * A single-entry flow cache for received frames, since consecutive frames usually belong to the
  * same flow. Once a frame is found to be for the local bridge only, subsequent frames with the same
  * link, peers, MAC addresses and EtherType skip the lookups. The entry is invalidated when the MAC
- * table changes, when `end` is called, or after RUN_MS.
+ * table changes, when `end` is called, or after FLOW_CACHE_TTL_MS.
  */
 
 import type { SocketAddress } from '../../core/socket-address.js';
 import type { Link } from '../link/link.js';
-import { RUN_MS } from '../mac-table.js';
+import { FLOW_CACHE_TTL_MS } from '../mac-table.js';
 import { ViewCache } from '../packet/checksum.js';
 import { RECORD_HEADER_BYTES } from '../packet/datagram-layout.js';
-import type { Datagram } from './datagram.js';
+import type { ReceivedDatagram } from './datagram.js';
 
 /** Size of the source and destination peer names in a record header. */
 const NAMES_BYTES = 12;
 /** Size of the two MAC addresses that precede the EtherType. */
 const MACS_BYTES = 12;
 
-export class FlowRun {
+export class InboundFlowCache {
   readonly #views = new ViewCache();
   /** Peer names and MAC addresses of the cached flow. */
   readonly #words = new Int32Array((NAMES_BYTES + MACS_BYTES) / 4);
@@ -31,7 +31,7 @@ export class FlowRun {
    * Caches the flow of the frame at `offset`, which must be preceded by its record header.
    * `changes` is the MAC table's current change counter.
    */
-  begin(buffer: Uint8Array, offset: number, datagram: Datagram, changes: number): void {
+  begin(buffer: Uint8Array, offset: number, datagram: ReceivedDatagram, changes: number): void {
     const view = this.#views.of(buffer);
     const words = this.#words;
     const record = offset - RECORD_HEADER_BYTES;
@@ -40,7 +40,7 @@ export class FlowRun {
     this.#type = view.getUint16(offset + MACS_BYTES);
     this.#from = datagram.from;
     this.#link = datagram.link;
-    this.#untilMs = datagram.nowMs + RUN_MS;
+    this.#untilMs = datagram.nowMs + FLOW_CACHE_TTL_MS;
     this.#changes = changes;
   }
 
@@ -53,7 +53,7 @@ export class FlowRun {
     buffer: Uint8Array,
     offset: number,
     frameBytes: number,
-    datagram: Datagram,
+    datagram: ReceivedDatagram,
     changes: number,
   ): boolean {
     if (datagram.link !== this.#link || datagram.from !== this.#from) return false;

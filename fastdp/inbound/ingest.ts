@@ -5,15 +5,15 @@
 import type { Link } from '../link/link.js';
 import { NAME_BYTES } from '../packet/datagram-layout.js';
 import type { Routes } from '../routes.js';
-import type { Datagram } from './datagram.js';
+import type { ReceivedDatagram } from './datagram.js';
 
 /**
  * Returns the link to the datagram's sender. Returns null if the datagram is too short, or
  * undefined if there is no confirmed connection to the sender.
  */
-export function linkOfDatagram(
+export function findSenderLink(
   routes: Routes,
-  { buffer, offset, bytes }: Datagram,
+  { buffer, offset, bytes }: ReceivedDatagram,
 ): Link | undefined | null {
   if (bytes < NAME_BYTES) return null;
   return routes.senderLink(buffer, offset);

@@ -10,13 +10,13 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { ViewCache } from '../packet/checksum.js';
 import { type Frame, FrameKind } from '../packet/frame.js';
-import { TCP, transportOf } from '../packet/transport.js';
+import { findTransportProtocol, TCP } from '../packet/transport.js';
 
 /**
  * How long a frame is remembered. This is longer than one pass around a loop of busy hosts, and
  * shorter than the one-second ARP retry interval, because a retry may take a different route.
  */
-export const LOOP_MS = 500;
+export const LOOP_WINDOW_MS = 500;
 /** Hash table size, which must be a power of two. On a collision the newer frame wins. */
 const TABLE_SIZE = 8_192;
 /**
@@ -45,7 +45,7 @@ export class LoopGuard {
     const hash = this.#hash(frame);
     const at = hash & (TABLE_SIZE - 1);
     const isKnown = this.#hashes[at] === hash && this.#sources[at] === source;
-    const isRecent = nowMs - (this.#times[at] as number) < LOOP_MS;
+    const isRecent = nowMs - (this.#times[at] as number) < LOOP_WINDOW_MS;
     if (isKnown && isRecent && this.#links[at] !== connId) return true;
     this.#hashes[at] = hash;
     this.#sources[at] = source;
@@ -55,10 +55,10 @@ export class LoopGuard {
   }
 
   /** Returns true if the frame was recently received from another host, on any link. */
-  hasCome(frame: Frame, nowMs: number): boolean {
+  wasRecentlyReceived(frame: Frame, nowMs: number): boolean {
     const hash = this.#hash(frame);
     const at = hash & (TABLE_SIZE - 1);
-    return this.#hashes[at] === hash && nowMs - (this.#times[at] as number) < LOOP_MS;
+    return this.#hashes[at] === hash && nowMs - (this.#times[at] as number) < LOOP_WINDOW_MS;
   }
 
   /**
@@ -85,7 +85,7 @@ export class LoopGuard {
 function checksumField(frame: Frame): number {
   const { kind, ipOffset, ipHeaderBytes } = frame;
   if (kind !== FrameKind.ipv4 && kind !== FrameKind.ipv6) return 0;
-  const transport = transportOf(protocolOf(frame));
+  const transport = findTransportProtocol(protocolOf(frame));
   return transport === null ? 0 : ipOffset + ipHeaderBytes + transport.checksumField;
 }
 

@@ -6,16 +6,20 @@
 
 import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { DropReason } from '../drop-reason.js';
-import type { BoxKeys } from '../keys/box-keys.js';
+import type { SecretboxKeys } from '../keys/box-keys.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
 import { BOX_OFFSET, readU32, SEQUENCE_OFFSET, writeU32 } from '../packet/datagram-layout.js';
-import type { Datagram } from './datagram.js';
+import type { ReceivedDatagram } from './datagram.js';
 
 /**
  * Authenticates and decrypts a datagram in place. Returns `none`, `datagramTooShort`,
  * `epochUnknown`, `forged` or `replayed`. A forged datagram never updates the replay window.
  */
-export function openDatagram(link: Link, datagram: Datagram, secretbox: Secretbox): DropReason {
+export function openDatagram(
+  link: Link,
+  datagram: ReceivedDatagram,
+  secretbox: Secretbox,
+): DropReason {
   const { buffer, offset, bytes, opened } = datagram;
   if (bytes < link.overheadBytes) return DropReason.datagramTooShort;
   if (link.receiveKeys !== null) return link.receiveKeys.open(buffer, offset, bytes, opened);
@@ -24,8 +28,8 @@ export function openDatagram(link: Link, datagram: Datagram, secretbox: Secretbo
 
 function openBox(
   link: Link,
-  { newest, previous }: BoxKeys,
-  { buffer, offset, bytes }: Datagram,
+  { newest, previous }: SecretboxKeys,
+  { buffer, offset, bytes }: ReceivedDatagram,
   secretbox: Secretbox,
 ): DropReason {
   const boxBytes = bytes - BOX_OFFSET;

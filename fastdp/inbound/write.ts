@@ -6,24 +6,24 @@
 import { BROADCAST_MAC, isGroupMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { ActivePeers } from '../active-peers.js';
-import type { Counters } from '../counters.js';
+import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
-import { type DirectedArp, MAX_QUESTION_BYTES } from '../outbound/directed-arp.js';
+import { type DirectedArp, MAX_ARP_FRAME_BYTES } from '../outbound/directed-arp.js';
 import type { FrameForwarding } from '../outbound/forward.js';
 import type { MulticastLinks } from '../outbound/multicast-links.js';
 import { writeU48 } from '../packet/datagram-layout.js';
 import type { Frame } from '../packet/frame.js';
-import { GroupFrame, groupFrameKind } from '../packet/igmp-mld.js';
+import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
 import type { TapPort } from '../port-interfaces.js';
 import type { LoopGuard } from './loop-guard.js';
 
-export interface WriteModules {
+export interface WriteDeps {
   readonly macs: MacLookup;
   readonly tap: TapPort;
   readonly forwarding: FrameForwarding;
-  readonly counters: Counters;
+  readonly counters: DataPlaneCounters;
   readonly active: ActivePeers;
   readonly arp: DirectedArp | null;
   readonly groups: MulticastLinks;
@@ -40,33 +40,33 @@ export const NO_LINK = -1;
  * @param isPrivate Whether the frame was end-to-end encrypted, and so must not be forwarded.
  */
 export function writeFrame(
-  modules: WriteModules,
+  deps: WriteDeps,
   frame: Frame,
   source: PeerName,
   from: Link | null,
   nowMs: number,
   isPrivate = false,
 ): boolean {
-  const { macs, forwarding } = modules;
+  const { macs, forwarding } = deps;
   // Learn the source first, so that the frame is recognised if the bridge reflects it.
   macs.learnRemote(frame.sourceMac, source, nowMs);
-  if (frame.bytes <= MAX_QUESTION_BYTES) modules.arp?.noteRemote(frame);
-  const endsHere = forwarding.endsHere(frame.destinationMac);
-  if (frame.mayBeOpen && !endsHere) {
+  if (frame.bytes <= MAX_ARP_FRAME_BYTES) deps.arp?.noteRemote(frame);
+  const isLocalDestination = forwarding.isLocalDestination(frame.destinationMac);
+  if (frame.mayBePartial && !isLocalDestination) {
     // Complete the checksum before the write. The TAP device may queue the frame without copying
     // it, and forwarding to a legacy peer would later modify it in place.
     forwarding.completeChecksum(frame);
   }
   const connId = from?.connId ?? NO_LINK;
-  if (!endsHere && modules.loops.isLooping(frame, source, connId, nowMs)) {
-    modules.counters.drop(DropReason.looping);
+  if (!isLocalDestination && deps.loops.isLooping(frame, source, connId, nowMs)) {
+    deps.counters.drop(DropReason.looping);
     return false;
   }
-  if (endsHere || !isGroupMac(frame.destinationMac as Mac)) {
-    writeToBridge(modules, frame.buffer, frame.offset, frame.bytes, frame.mayBeOpen);
-  } else writeToGroup(modules, frame);
-  if (endsHere) {
-    modules.active.note(source, nowMs);
+  if (isLocalDestination || !isGroupMac(frame.destinationMac as Mac)) {
+    writeToBridge(deps, frame.buffer, frame.offset, frame.bytes, frame.mayBePartial);
+  } else writeToGroup(deps, frame);
+  if (isLocalDestination) {
+    deps.active.note(source, nowMs);
     return true;
   }
   if (!isPrivate) forwarding.broadcast(frame, source, from, nowMs);
@@ -74,12 +74,12 @@ export function writeFrame(
 }
 
 /** Writes a multicast frame to the bridge, with special handling for IGMP and MLD. */
-function writeToGroup(modules: WriteModules, frame: Frame): void {
-  const { buffer, offset, bytes, mayBeOpen } = frame;
-  const kind = groupFrameKind(frame);
-  if (kind === GroupFrame.report && !modules.groups.hearsReports) return;
-  if (kind !== GroupFrame.router) {
-    writeToBridge(modules, buffer, offset, bytes, mayBeOpen);
+function writeToGroup(deps: WriteDeps, frame: Frame): void {
+  const { buffer, offset, bytes, mayBePartial } = frame;
+  const kind = classifyMulticastFrame(frame);
+  if (kind === MulticastFrameKind.report && !deps.groups.deliversReports) return;
+  if (kind !== MulticastFrameKind.router) {
+    writeToBridge(deps, buffer, offset, bytes, mayBePartial);
     return;
   }
   // Rewrite the destination to broadcast, because the bridge only snoops queries sent to multicast
@@ -87,17 +87,17 @@ function writeToGroup(modules: WriteModules, frame: Frame): void {
   // group-specific IGMP query, which may be forged, it would prune listeners that do not reply.
   const copy = buffer.slice(offset, offset + bytes);
   writeU48(copy, 0, BROADCAST_MAC);
-  writeToBridge(modules, copy, 0, bytes, mayBeOpen);
+  writeToBridge(deps, copy, 0, bytes, mayBePartial);
 }
 
 /** Writes a frame to the TAP device and counts it, without learning its source address. */
 export function writeToBridge(
-  { tap, counters }: WriteModules,
+  { tap, counters }: WriteDeps,
   buffer: Uint8Array,
   offset: number,
   frameBytes: number,
-  mayBeOpen: boolean,
+  mayBePartial: boolean,
 ): void {
-  if (tap.write(buffer, offset, frameBytes, mayBeOpen)) counters.framesInjected += 1;
+  if (tap.write(buffer, offset, frameBytes, mayBePartial)) counters.framesInjected += 1;
   else counters.drop(DropReason.tapRefused);
 }

@@ -3,7 +3,7 @@
  * Waking a thread on an idle CPU takes about 30 µs (more in a VM), and each round trip needs
  * several wake-ups.
  *
- *   sleeping ──────input arrives within SPIN_MS──────▶ spinning
+ *   sleeping ──────input arrives within BUSY_POLL_MS──────▶ spinning
  *        ▲───────MAX_MISSES consecutive empty spins───────┘
  *
  * A router with little or no traffic therefore sleeps. Heartbeats and probes do not trigger busy
@@ -13,11 +13,11 @@
  * How long to spin. This is roughly the RTT through two routers, so a reply arrives before the
  * thread sleeps.
  */
-export const SPIN_MS = 0.2;
+export const BUSY_POLL_MS = 0.2;
 /** Number of consecutive empty spins after which busy polling stops. */
 const MAX_MISSES = 3;
 
-export interface BusyWaitModules {
+export interface BusyWaitDeps {
   /**
    * Waits up to `timeoutMs` (an integer, or 0 to not block) and returns the number of ready
    * descriptors.
@@ -32,12 +32,12 @@ export interface BusyWaitModules {
 export class BusyWait {
   /** Number of waits that ended without sleeping. */
   hits = 0;
-  readonly #modules: BusyWaitModules;
+  readonly #deps: BusyWaitDeps;
   #isSpinning = false;
   #misses = 0;
 
-  constructor(modules: BusyWaitModules) {
-    this.#modules = modules;
+  constructor(deps: BusyWaitDeps) {
+    this.#deps = deps;
   }
 
   /**
@@ -47,21 +47,21 @@ export class BusyWait {
    */
   wait(timeoutMs: number, hasTraffic: boolean): void {
     if (!hasTraffic) {
-      this.#modules.poll(timeoutMs);
+      this.#deps.poll(timeoutMs);
       return;
     }
     if (this.#isSpinning && this.#spin()) return;
-    const { poll, preciseMs } = this.#modules;
+    const { poll, preciseMs } = this.#deps;
     const beganMs = preciseMs();
-    if (poll(timeoutMs) === 0 || preciseMs() - beganMs >= SPIN_MS) return;
+    if (poll(timeoutMs) === 0 || preciseMs() - beganMs >= BUSY_POLL_MS) return;
     this.#isSpinning = true;
     this.#misses = 0;
   }
 
-  /** Polls for up to SPIN_MS. Returns false if no input arrived. */
+  /** Polls for up to BUSY_POLL_MS. Returns false if no input arrived. */
   #spin(): boolean {
-    const { poll, preciseMs, yield: letOthers } = this.#modules;
-    const endMs = preciseMs() + SPIN_MS;
+    const { poll, preciseMs, yield: letOthers } = this.#deps;
+    const endMs = preciseMs() + BUSY_POLL_MS;
     do {
       if (poll(0) > 0) {
         this.#misses = 0;

@@ -15,17 +15,23 @@ import type { SocketAddress } from '../../core/socket-address.js';
 import type { EventFd } from '../../sys/eventfd.js';
 import { errnoName } from '../../sys/libc.js';
 import { PollSet } from '../../sys/poll.js';
-import { yieldProcessor } from '../../sys/scheduling.js';
+import { yieldCpu } from '../../sys/scheduling.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import type { UdpPair } from '../../sys/udp/udp-pair.js';
 import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';
 import { KernelAddressTable } from '../kernel/io/mac-map.js';
-import { KernelAddresses } from '../kernel/kernel-macs.js';
-import { type HeardMac, LaneMacs } from '../lane-macs.js';
-import type { LargeFrame } from '../packet/large-frame.js';
+import { KernelMacSync } from '../kernel/kernel-macs.js';
+import { LaneMacs, type ObservedMac } from '../lane-macs.js';
+import type { GsoFrame } from '../packet/gso-frame.js';
 import { BusyWait } from './busy-wait.js';
-import type { Command, DeviceEvent, Report, SleeveOptions, SleeveStatus } from './messages.js';
+import type {
+  DataPlaneCommand,
+  DataPlaneReport,
+  DeviceEvent,
+  SleeveOptions,
+  SleeveStatus,
+} from './messages.js';
 import type { Offloads } from './offloads.js';
 import { SharedMacs } from './steering.js';
 import { TapDevice } from './tap-device.js';
@@ -56,15 +62,15 @@ const WAKE_SLOT = 1;
 /** Poll slot of the first UDP socket. Each address family uses one slot. */
 const UDP_SLOT = 2;
 
-export interface LoopModules extends AeadCiphers {
+export interface LoopDeps extends AeadCiphers {
   /** One UDP socket pair per address family that the host supports. */
   readonly udp: readonly UdpPair[];
   readonly offloads: Offloads;
   readonly wake: EventFd;
   readonly secretbox: Secretbox;
   readonly nowMs: () => number;
-  readonly nextCommand: () => Command | undefined;
-  readonly report: (report: Report) => void;
+  readonly nextCommand: () => DataPlaneCommand | undefined;
+  readonly report: (report: DataPlaneReport) => void;
   /** Called once per round to show that the loop is alive. */
   readonly beat: (nowMs: number) => void;
   readonly log: Logger;
@@ -79,7 +85,7 @@ interface Receiver {
 }
 
 export class DataPlaneLoop {
-  readonly #modules: LoopModules;
+  readonly #deps: LoopDeps;
   readonly #localPeer: PeerName;
   readonly #tap: TapDevice;
   readonly #udp: UdpPort;
@@ -110,8 +116,8 @@ export class DataPlaneLoop {
     return reason !== DropReason.tooBigAnswered;
   };
 
-  readonly #onLargeFrame = (frame: LargeFrame): number =>
-    this.#dataPlane.handleLargeFrame(frame, this.#nowMs);
+  readonly #onLargeFrame = (frame: GsoFrame): number =>
+    this.#dataPlane.handleGsoFrame(frame, this.#nowMs);
 
   readonly #hasCopiedEnough = (): boolean => this.#dataPlane.broadcastCopies >= this.#copiesLimit;
 
@@ -131,21 +137,21 @@ export class DataPlaneLoop {
     offset: number,
     bytes: number,
     segmentBytes: number,
-  ): Uint8Array => this.#dataPlane.openGroup(buffer, offset, bytes, segmentBytes);
+  ): Uint8Array => this.#dataPlane.openBatch(buffer, offset, bytes, segmentBytes);
 
   /**
    * Opens the TAP device and takes ownership of the sockets.
    * @throws {SysError} If the device cannot be opened. The caller must then close the sockets.
    */
-  constructor(options: SleeveOptions, modules: LoopModules) {
-    this.#modules = modules;
+  constructor(options: SleeveOptions, deps: LoopDeps) {
+    this.#deps = deps;
     this.#localPeer = options.localPeer;
-    this.#nowMs = modules.nowMs();
+    this.#nowMs = deps.nowMs();
     this.#logTokens = new TokenBucket({ capacity: 10, refillMs: 1000 }, this.#nowMs);
-    const { offloads } = modules;
+    const { offloads } = deps;
     const { localPeer, disabled = [], steering, lane = 0 } = options;
     const shared = steering && new SharedMacs(localPeer, steering);
-    const onHeard = (heard: HeardMac): void => modules.report({ type: 'heard', heard });
+    const onHeard = (heard: ObservedMac): void => deps.report({ type: 'heard', heard });
     const tapOptions = {
       name: options.tapName,
       persist: options.persistTap ?? false,
@@ -153,37 +159,37 @@ export class DataPlaneLoop {
       isMultiQueue: steering !== undefined,
       ...(steering && lane > 0 && { steeringFd: steering.programFd }),
     };
-    this.#udp = new UdpPort(modules.udp, offloads.enabled('udp-segment'));
-    const onEvent = (event: DeviceEvent): void => modules.report({ type: 'device', event });
+    this.#udp = new UdpPort(deps.udp, offloads.enabled('udp-segment'));
+    const onEvent = (event: DeviceEvent): void => deps.report({ type: 'device', event });
     this.#tap = new TapDevice(tapOptions, onEvent, this.#udp.captureMemory);
     // The sockets are read one at a time, so they can share a receive buffer.
     const { receiveMemory } = this.#udp;
-    this.#receivers = modules.udp.map(({ plainFd }, index) => ({
+    this.#receivers = deps.udp.map(({ plainFd }, index) => ({
       pollSlot: UDP_SLOT + index,
       batch: new ReceiveBatch(plainFd, RECEIVE_SLOTS, receiveMemory),
       isBusy: false,
     }));
     this.#tap.setStableBuffer(receiveMemory.bytes);
-    const sockets = modules.udp.map(({ plainFd }) => plainFd);
-    this.#poll = new PollSet([this.#tap.fd, modules.wake.fd, ...sockets]);
+    const sockets = deps.udp.map(({ plainFd }) => plainFd);
+    this.#poll = new PollSet([this.#tap.fd, deps.wake.fd, ...sockets]);
     const poll = this.#poll;
     this.#busyWait = disabled.includes('busy-poll')
       ? null
       : new BusyWait({
           poll: (timeoutMs) => poll.wait(timeoutMs),
-          yield: yieldProcessor,
+          yield: yieldCpu,
           preciseMs: () => performance.now(),
         });
     this.#dataPlane = new DataPlane(
-      { ...options, asksEverybody: disabled.includes('directed-arp') },
+      { ...options, floodsArp: disabled.includes('directed-arp') },
       {
         datagrams: this.#udp,
         tap: this.#tap,
-        secretbox: modules.secretbox,
-        aead: modules.aead,
-        aegis: modules.aegis ?? null,
+        secretbox: deps.secretbox,
+        aead: deps.aead,
+        aegis: deps.aegis ?? null,
         ...(shared && lane > 0 && { laneMacs: new LaneMacs(localPeer, shared, onHeard) }),
-        log: modules.log,
+        log: deps.log,
         preciseMs: () => performance.now(),
       },
     );
@@ -219,11 +225,11 @@ export class DataPlaneLoop {
   close(): void {
     this.#closed = true;
     this.#tap.close();
-    for (const pair of this.#modules.udp) pair.close();
+    for (const pair of this.#deps.udp) pair.close();
   }
 
   #wait(maxWaitMs: number): void {
-    const now = this.#modules.nowMs();
+    const now = this.#deps.nowMs();
     const hasMore =
       this.#tapBusy || this.#commandsWait || this.#receivers.some(({ isBusy }) => isBusy);
     let waitMs = hasMore ? 0 : maxWaitMs;
@@ -240,8 +246,8 @@ export class DataPlaneLoop {
     this.#framesMoved = framesMoved;
     if (waitMs > 0 && this.#busyWait !== null) this.#busyWait.wait(waitMs, hasTraffic);
     else this.#poll.wait(Math.max(0, waitMs));
-    this.#nowMs = this.#modules.nowMs();
-    this.#modules.beat(this.#nowMs);
+    this.#nowMs = this.#deps.nowMs();
+    this.#deps.beat(this.#nowMs);
   }
 
   #round(): void {
@@ -294,26 +300,26 @@ export class DataPlaneLoop {
   #reportEvents(): void {
     let event = this.#dataPlane.pollEvent();
     while (event !== null) {
-      this.#modules.report({ type: 'event', event });
+      this.#deps.report({ type: 'event', event });
       event = this.#dataPlane.pollEvent();
     }
     for (let pong = this.#dataPlane.pollPong(); pong !== null; pong = this.#dataPlane.pollPong()) {
       const { token: requestId, roundTripMs } = pong;
-      this.#modules.report({ type: 'pong', requestId, roundTripMs });
+      this.#deps.report({ type: 'pong', requestId, roundTripMs });
     }
     let message = this.#dataPlane.pollGroupMessage();
     for (; message !== null; message = this.#dataPlane.pollGroupMessage()) {
-      this.#modules.report({ type: 'group-message', message });
+      this.#deps.report({ type: 'group-message', message });
     }
-    const peer = this.#dataPlane.pollGroupLoser();
-    if (peer !== null) this.#modules.report({ type: 'groups-lost', peer });
+    const peer = this.#dataPlane.pollGsoLossPeer();
+    if (peer !== null) this.#deps.report({ type: 'groups-lost', peer });
   }
 
   #runCommands(): void {
-    this.#modules.wake.clear();
+    this.#deps.wake.clear();
     this.#commandsWait = true;
     for (let i = 0; i < COMMAND_BURST; i++) {
-      const command = this.#modules.nextCommand();
+      const command = this.#deps.nextCommand();
       if (command === undefined) {
         this.#commandsWait = false;
         return;
@@ -322,7 +328,7 @@ export class DataPlaneLoop {
     }
   }
 
-  #runCommand(command: Command): void {
+  #runCommand(command: DataPlaneCommand): void {
     const dataPlane = this.#dataPlane;
     switch (command.type) {
       case 'prepare':
@@ -369,35 +375,35 @@ export class DataPlaneLoop {
         this.#useKernel(command.addressesFd);
         return;
       case 'leave-kernel':
-        this.#tap.onHandedUp = null;
+        this.#tap.onPuntedFrame = null;
         return;
       case 'heard':
-        dataPlane.hear(command.heard, this.#nowMs);
+        dataPlane.learnFromLane(command.heard, this.#nowMs);
         return;
       case 'reopen-tap':
         this.#reopenQueue();
         return;
       case 'send-singly':
-        this.#sendSingly(command.peer, command.reason);
+        this.#disableUdpGso(command.peer, command.reason);
         return;
       case 'ask-groups':
-        dataPlane.askGroups(command.question);
+        dataPlane.sendMulticastQuery(command.question);
         return;
       case 'groups':
         dataPlane.setGroups(command.host, command.macs);
         return;
       case 'hear-reports':
-        dataPlane.hearReports(command.isWanted);
+        dataPlane.setReportDelivery(command.isWanted);
         return;
       case 'status': {
         const { requestId } = command;
-        this.#modules.report({ type: 'status', requestId, status: this.#status() });
+        this.#deps.report({ type: 'status', requestId, status: this.#status() });
         return;
       }
       case 'ping': {
         const { requestId, peer, frameBytes } = command;
         if (!dataPlane.ping(peer, frameBytes, requestId, this.#nowMs)) {
-          this.#modules.report({ type: 'pong', requestId, roundTripMs: null });
+          this.#deps.report({ type: 'pong', requestId, roundTripMs: null });
         }
         return;
       }
@@ -414,29 +420,29 @@ export class DataPlaneLoop {
     try {
       this.#tap.openAgain();
     } catch (error) {
-      this.#modules.report({
+      this.#deps.report({
         type: 'device',
         event: { type: 'loop-ended', text: errorText(error) },
       });
     }
   }
 
-  #sendSingly(peer: PeerName | null, reason: string): void {
-    const { offloads } = this.#modules;
+  #disableUdpGso(peer: PeerName | null, reason: string): void {
+    const { offloads } = this.#deps;
     if (peer === null) {
       offloads.fail('udp-segment', reason);
-      this.#udp.sendAllSingly();
+      this.#udp.disableUdpGso();
       return;
     }
     offloads.confirm('udp-segment', `disabled for peer ${formatPeerName(peer)}: ${reason}`);
-    this.#dataPlane.sendSingly(peer);
+    this.#dataPlane.disableUdpGso(peer);
   }
 
   #useKernel(addressesFd: number): void {
-    this.#tap.onHandedUp = (vni, buffer, offset, frameBytes) =>
+    this.#tap.onPuntedFrame = (vni, buffer, offset, frameBytes) =>
       this.#dataPlane.handleFromKernel(vni, buffer, offset, frameBytes, this.#nowMs);
     const table = KernelAddressTable.fromFd(addressesFd);
-    this.#dataPlane.useKernel(new KernelAddresses(this.#localPeer, table, this.#nowMs));
+    this.#dataPlane.useKernel(new KernelMacSync(this.#localPeer, table, this.#nowMs));
   }
 
   #status(): SleeveStatus {
@@ -444,7 +450,7 @@ export class DataPlaneLoop {
     return {
       ...status,
       tapName: this.#tap.name,
-      offloads: this.#modules.offloads.status(),
+      offloads: this.#deps.offloads.status(),
       io: {
         rounds: this.#rounds,
         busyWaits: this.#busyWait?.hits ?? 0,
@@ -475,7 +481,7 @@ export class DataPlaneLoop {
   }
 
   #warn(text: string, code: string, detail = ''): void {
-    if (!this.#logTokens.tryTake(this.#modules.nowMs())) return;
-    this.#modules.log.error(text, { code, detail, count: this.#errors });
+    if (!this.#logTokens.tryTake(this.#deps.nowMs())) return;
+    this.#deps.log.error(text, { code, detail, count: this.#errors });
   }
 }

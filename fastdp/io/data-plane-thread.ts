@@ -12,13 +12,13 @@ import { errorText } from '../../core/errors.js';
 import type { EventFd } from '../../sys/eventfd.js';
 import type { WorkerStart } from './data-plane.worker.js';
 import { LoopLiveness } from './loop-liveness.js';
-import type { Command, Report, SleeveOptions } from './messages.js';
-import { Gate } from './thread-gate.js';
+import type { DataPlaneCommand, DataPlaneReport, SleeveOptions } from './messages.js';
+import { ThreadGate } from './thread-gate.js';
 
-export interface ThreadModules {
+export interface ThreadDeps {
   /** The eventfd that wakes the data plane thread. The caller retains ownership. */
   readonly wake: EventFd;
-  readonly onReport: (report: Report) => void;
+  readonly onReport: (report: DataPlaneReport) => void;
   /** Called after the thread's last report, with the error message, or null on a clean exit. */
   readonly onExit: (text: string | null) => void;
 }
@@ -27,23 +27,23 @@ export class DataPlaneThread {
   /**
    * Startup gate. The thread starts immediately, but waits for the gate before opening its devices.
    */
-  readonly gate = new Gate();
+  readonly gate = new ThreadGate();
   readonly exited: Promise<void>;
-  readonly #modules: ThreadModules;
+  readonly #deps: ThreadDeps;
   readonly #worker: Worker;
   readonly #port: MessagePort;
   readonly #liveness = new LoopLiveness();
   #hasEnded = false;
   #errorText: string | null = null;
 
-  constructor(options: SleeveOptions, modules: ThreadModules) {
-    this.#modules = modules;
+  constructor(options: SleeveOptions, deps: ThreadDeps) {
+    this.#deps = deps;
     const { port1, port2 } = new MessageChannel();
     this.#port = port1;
     const start: WorkerStart = {
       options,
       port: port2,
-      wakeFd: modules.wake.fd,
+      wakeFd: deps.wake.fd,
       liveness: this.#liveness.buffer,
       gate: this.gate.buffer,
     };
@@ -54,7 +54,7 @@ export class DataPlaneThread {
       // Do not pass on the environment, which may contain secrets.
       env: {},
     });
-    port1.on('message', modules.onReport);
+    port1.on('message', deps.onReport);
     this.#worker.on('error', (error) => {
       this.#errorText = errorText(error);
     });
@@ -75,11 +75,11 @@ export class DataPlaneThread {
   }
 
   /** Sends a command to the thread. Does nothing if the thread has exited. */
-  send(command: Command): void {
+  send(command: DataPlaneCommand): void {
     if (this.#hasEnded) return;
     this.#port.postMessage(command);
     // Signal after posting, so that the worker finds the command when it wakes.
-    this.#modules.wake.signal();
+    this.#deps.wake.signal();
   }
 
   /** Forcibly terminates the thread. */
@@ -91,11 +91,11 @@ export class DataPlaneThread {
     // Drain any reports sent just before the exit, such as the reason for a failed start.
     let last = receiveMessageOnPort(this.#port);
     while (last !== undefined) {
-      this.#modules.onReport(last.message as Report);
+      this.#deps.onReport(last.message as DataPlaneReport);
       last = receiveMessageOnPort(this.#port);
     }
     this.#hasEnded = true;
     this.#port.close();
-    this.#modules.onExit(this.#errorText);
+    this.#deps.onExit(this.#errorText);
   }
 }

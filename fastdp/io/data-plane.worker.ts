@@ -12,14 +12,14 @@ import { loadAead, loadAegis } from '../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../sys/crypto/secretbox.js';
 import { EventFd } from '../../sys/eventfd.js';
 import { enterNetns } from '../../sys/netns.js';
-import { askShortTurns, preferThisThread } from '../../sys/scheduling.js';
+import { requestShortTimeSlice, setThreadNice } from '../../sys/scheduling.js';
 import { ANY_ADDRESS, UdpPair } from '../../sys/udp/udp-pair.js';
-import { DataPlaneLoop, type LoopModules } from './data-plane-loop.js';
+import { DataPlaneLoop, type LoopDeps } from './data-plane-loop.js';
 import { LoopLiveness } from './loop-liveness.js';
-import type { Command, Report, SleeveOptions } from './messages.js';
-import { selfTest } from './offload-self-test.js';
-import { Offloads, PASSED } from './offloads.js';
-import { Gate } from './thread-gate.js';
+import type { DataPlaneCommand, DataPlaneReport, SleeveOptions } from './messages.js';
+import { runOffloadSelfTest } from './offload-self-test.js';
+import { Offloads, SELF_TEST_PASSED } from './offloads.js';
+import { ThreadGate } from './thread-gate.js';
 
 /** Startup data passed from the main thread. */
 export interface WorkerStart {
@@ -45,16 +45,16 @@ const TIME_SLICE_NS = 100_000;
 const DATA_NICE = -10;
 
 const start = workerData as WorkerStart;
-const report = (message: Report): void => start.port.postMessage(message);
+const report = (message: DataPlaneReport): void => start.port.postMessage(message);
 
 const log = relayLogger((level, text, fields) => report({ type: 'log', level, text, fields }));
 
 function testOffloads(offloads: Offloads): () => void {
   if (start.options.offloadsTested === true) {
-    for (const { name } of offloads.status()) offloads.confirm(name, PASSED);
+    for (const { name } of offloads.status()) offloads.confirm(name, SELF_TEST_PASSED);
     return () => {};
   }
-  const end = selfTest(offloads);
+  const end = runOffloadSelfTest(offloads);
   for (const { name, reason, failed } of offloads.status()) {
     if (failed) log.warn('offload failed the self-test and is disabled', { offload: name, reason });
   }
@@ -72,7 +72,7 @@ async function open(): Promise<DataPlaneLoop> {
   const offloads = new Offloads(options.disabled);
   const endTest = testOffloads(offloads);
   try {
-    if (!new Gate(start.gate).pass()) {
+    if (!new ThreadGate(start.gate).pass()) {
       throw new WeaveError(
         'start-cancelled',
         'data plane startup was cancelled because host setup failed',
@@ -111,7 +111,7 @@ function openSockets(options: SleeveOptions, gro: boolean): UdpPair[] {
 }
 
 function openLoop(
-  ciphers: Pick<LoopModules, 'secretbox' | 'aead' | 'aegis'>,
+  ciphers: Pick<LoopDeps, 'secretbox' | 'aead' | 'aegis'>,
   offloads: Offloads,
 ): DataPlaneLoop {
   const udp = openSockets(start.options, offloads.enabled('udp-gro'));
@@ -125,7 +125,7 @@ function openLoop(
       // Use whole milliseconds, because V8 heap-allocates fractional numbers that are passed
       // around.
       nowMs: () => Math.floor(performance.now()),
-      nextCommand: () => receiveMessageOnPort(start.port)?.message as Command | undefined,
+      nextCommand: () => receiveMessageOnPort(start.port)?.message as DataPlaneCommand | undefined,
       report,
       beat: (nowMs) => liveness.beat(nowMs),
       log,
@@ -151,9 +151,9 @@ function openLoop(
 async function run(): Promise<void> {
   try {
     const loop = await open();
-    const code = preferThisThread(DATA_NICE);
+    const code = setThreadNice(DATA_NICE);
     if (code !== null) log.debug('failed to raise the priority of the data plane thread', { code });
-    askShortTurns(TIME_SLICE_NS);
+    requestShortTimeSlice(TIME_SLICE_NS);
     loop.run();
   } catch (error) {
     report({ type: 'start-failed', code: errorCode(error), text: errorText(error) });

@@ -6,7 +6,7 @@
 import type { Ip } from '../../core/ip.js';
 import type { LogFields, LogLevel } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
-import type { GroupMessage, GroupQuestion } from '../../core/multicast-group.js';
+import type { GroupMessage, GroupQuery } from '../../core/multicast-group.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type {
   ForwardingTables,
@@ -14,9 +14,9 @@ import type {
   OverlayPeering,
   PairKey,
 } from '../../mesh/overlay.js';
-import type { HeardMac } from '../lane-macs.js';
+import type { ObservedMac } from '../lane-macs.js';
 import type { DataPlaneStatus } from '../status.js';
-import type { DataPathPart, OffloadState } from './offloads.js';
+import type { DataPathFeature, OffloadState } from './offloads.js';
 import type { SteeringHandles } from './steering.js';
 
 export interface SleeveOptions {
@@ -40,7 +40,7 @@ export interface SleeveOptions {
   /** Size of each socket's send and receive buffers. */
   readonly socketBufferBytes?: number;
   /** Data path features to disable. */
-  readonly disabled?: readonly DataPathPart[];
+  readonly disabled?: readonly DataPathFeature[];
   /** Whether the offloads already passed the self-test on the running kernel. Defaults to false. */
   readonly offloadsTested?: boolean;
   /**
@@ -51,7 +51,7 @@ export interface SleeveOptions {
   readonly lane?: number;
 }
 
-export type Command =
+export type DataPlaneCommand =
   | { readonly type: 'prepare'; readonly peering: OverlayPeering }
   | { readonly type: 'confirm'; readonly connId: number }
   | {
@@ -85,7 +85,7 @@ export type Command =
    */
   | { readonly type: 'leave-kernel' }
   /** Passes a MAC address that a lane has seen to the primary data plane. */
-  | { readonly type: 'heard'; readonly heard: HeardMac }
+  | { readonly type: 'heard'; readonly heard: ObservedMac }
   /**
    * Makes a lane reopen its queue on a recreated TAP device. All lower-numbered queues are already
    * open.
@@ -94,7 +94,7 @@ export type Command =
   /** Disables UDP GSO for one peer, or for all peers if `peer` is null. */
   | { readonly type: 'send-singly'; readonly peer: PeerName | null; readonly reason: string }
   /** Multicast commands. See the corresponding methods of `DataPlane`. */
-  | { readonly type: 'ask-groups'; readonly question: GroupQuestion }
+  | { readonly type: 'ask-groups'; readonly question: GroupQuery }
   | { readonly type: 'groups'; readonly host: PeerName; readonly macs: readonly Mac[] | null }
   | { readonly type: 'hear-reports'; readonly isWanted: boolean }
   | { readonly type: 'status'; readonly requestId: number }
@@ -153,7 +153,7 @@ export type DeviceEvent =
   /** The data plane thread exited unexpectedly, so forwarding has stopped. */
   | { readonly type: 'loop-ended'; readonly text: string };
 
-export type Report =
+export type DataPlaneReport =
   | {
       readonly type: 'ready';
       readonly tapName: string;
@@ -164,7 +164,7 @@ export type Report =
   | { readonly type: 'start-failed'; readonly code: string; readonly text: string }
   | { readonly type: 'event'; readonly event: OverlayEvent }
   | { readonly type: 'device'; readonly event: DeviceEvent }
-  | { readonly type: 'heard'; readonly heard: HeardMac }
+  | { readonly type: 'heard'; readonly heard: ObservedMac }
   /** UDP GSO batches sent to this peer are being lost. */
   | { readonly type: 'groups-lost'; readonly peer: PeerName }
   /** An IGMP or MLD event snooped from a local workload. */

@@ -10,8 +10,8 @@
  * link/udp-segment-test.ts detects one that corrupts the datagrams.
  */
 import { errorCode } from '../../core/errors.js';
-import { familyOf, type Ip, parseIp } from '../../core/ip.js';
-import { wayTo } from '../../core/socket-address.js';
+import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
+import { createUnderlayPath } from '../../core/socket-address.js';
 import { addBridge, addBridgePort, setLinkUp } from '../../sys/ethernet/link.js';
 import { Memory } from '../../sys/memory.js';
 import { withNewNetns } from '../../sys/netns.js';
@@ -19,8 +19,13 @@ import { PollSet } from '../../sys/poll.js';
 import { ReceiveBatch } from '../../sys/udp/receive-batch.js';
 import { SendBatch } from '../../sys/udp/send-batch.js';
 import { UdpPair } from '../../sys/udp/udp-pair.js';
-import { OpenChecksum } from '../packet/open-checksum.js';
-import { type Bytes, judgeTap, judgeUdp, TEST_MAC } from './offload-test-data.js';
+import { PartialChecksum } from '../packet/partial-checksum.js';
+import {
+  TEST_MAC,
+  type TestPacket,
+  verifyTapOffloads,
+  verifyUdpOffloads,
+} from './offload-test-data.js';
 import { Offloads } from './offloads.js';
 import { TapDevice } from './tap-device.js';
 
@@ -35,7 +40,7 @@ const BRIDGE = 'wtest-br';
  * Returns a function that deletes the test devices. Each deletion takes about 20 ms, so call it
  * after startup.
  */
-export function selfTest(offloads: Offloads): () => void {
+export function runOffloadSelfTest(offloads: Offloads): () => void {
   /** Test devices to close. BOUNDED by the three devices that `testTap` opens. */
   const devices: TapDevice[] = [];
   try {
@@ -75,7 +80,7 @@ function untested(error: unknown): string {
 function testUdp(offloads: Offloads): void {
   setLinkUp('lo');
   for (const address of LOOPBACKS.filter(isUsable)) {
-    judgeUdp(offloads, {
+    verifyUdpOffloads(offloads, {
       cut: (sent) => exchangeDatagrams(address, sent, true, false),
       joined: (sent, grouped) => exchangeDatagrams(address, sent, grouped, true),
     });
@@ -84,7 +89,7 @@ function testUdp(offloads: Offloads): void {
 
 /** Returns true if a socket can be bound to the address. This fails on hosts without IPv6. */
 function isUsable(address: Ip): boolean {
-  if (familyOf(address) === 4) return true;
+  if (ipFamily(address) === 4) return true;
   try {
     UdpPair.open({ port: 0, address }).close();
     return true;
@@ -95,14 +100,14 @@ function isUsable(address: Ip): boolean {
 
 function exchangeDatagrams(
   address: Ip,
-  sent: readonly Bytes[],
+  sent: readonly TestPacket[],
   grouped: boolean,
   gro: boolean,
-): Bytes[] {
+): TestPacket[] {
   const from = UdpPair.open({ port: 0, address });
   const to = UdpPair.open({ port: 0, address, gro });
   try {
-    const way = wayTo({ ip: address, port: to.port }, address);
+    const way = createUnderlayPath({ ip: address, port: to.port }, address);
     const batch = new SendBatch(from.dfFd, sent.length, grouped);
     const memory = new Memory(sent.reduce((sum, { length }) => sum + length, 0));
     let at = 0;
@@ -115,7 +120,7 @@ function exchangeDatagrams(
     // Fail the test if the kernel rejected the batch, because the fallback to single sends would
     // hide that.
     if (grouped && batch.counters.messages !== 1) return [];
-    const arrived: Bytes[] = [];
+    const arrived: TestPacket[] = [];
     const receive = new ReceiveBatch(to.plainFd, sent.length);
     const poll = new PollSet([to.plainFd]);
     while (arrived.length < sent.length && poll.wait(ARRIVE_MS) > 0) {
@@ -146,12 +151,12 @@ function testTap(offloads: Offloads, devices: TapDevice[]): void {
   setLinkUp(BRIDGE);
   // The bridge floods to both readers, so first discard the frames left over from the previous
   // exchange.
-  const exchange = (sent: readonly Bytes[], reader: TapDevice): Bytes[] => {
+  const exchange = (sent: readonly TestPacket[], reader: TapDevice): TestPacket[] => {
     for (const device of [plain, cutting]) readFrames(device);
     writeFrames(writer, sent);
     return readFrames(reader);
   };
-  judgeTap(offloads, {
+  verifyTapOffloads(offloads, {
     toPlain: (sent) => exchange(sent, plain),
     toCutting: (sent) => exchange(sent, cutting),
   });
@@ -160,7 +165,7 @@ function testTap(offloads: Offloads, devices: TapDevice[]): void {
 /**
  * Writes frames to the device, coalescing them where possible and leaving partial checksums intact.
  */
-function writeFrames(device: TapDevice, sent: readonly Bytes[]): void {
+function writeFrames(device: TapDevice, sent: readonly TestPacket[]): void {
   const buffer = new Uint8Array(sent.reduce((sum, { length }) => sum + length, 0));
   device.setStableBuffer(buffer);
   let at = 0;
@@ -176,9 +181,9 @@ function writeFrames(device: TapDevice, sent: readonly Bytes[]): void {
  * Reads the test frames from the device. No wait is needed, because the bridge forwards a frame
  * before the write returns.
  */
-function readFrames(device: TapDevice): Bytes[] {
-  const frames: Bytes[] = [];
-  const open = new OpenChecksum();
+function readFrames(device: TapDevice): TestPacket[] {
+  const frames: TestPacket[] = [];
+  const open = new PartialChecksum();
   device.drain(
     MAX_FRAMES,
     (buffer, offset, bytes) => {

@@ -4,8 +4,8 @@
  */
 import { checksumAdd, checksumFinish, foldSum } from '../packet/checksum.js';
 import { writeU16, writeU32 } from '../packet/datagram-layout.js';
-import { TCP, type Transport, UDP } from '../packet/transport.js';
-import { type Offloads, PASSED } from './offloads.js';
+import { TCP, type TransportProtocol, UDP } from '../packet/transport.js';
+import { type Offloads, SELF_TEST_PASSED } from './offloads.js';
 
 const TCP_ACK = 0x10;
 const TCP_PSH = 0x08;
@@ -24,16 +24,16 @@ const LAST_SEGMENT_BYTES = 333;
 export const TEST_MAC: readonly number[] = [0x02, 0x77, 0x65, 0x61, 0x76, 0x65];
 
 /** A complete test frame or datagram. */
-export type Bytes = Uint8Array;
+export type TestPacket = Uint8Array;
 
 /** Sends packets and returns the packets that arrived. */
-export type Exchange = (sent: readonly Bytes[]) => readonly Bytes[];
+export type PacketExchange = (sent: readonly TestPacket[]) => readonly TestPacket[];
 
 export interface UdpExchanges {
   /** Sends with UDP GSO to a socket without GRO, so the kernel segments the batch. */
-  readonly cut: Exchange;
+  readonly cut: PacketExchange;
   /** Sends to a socket with UDP GRO. `grouped` selects whether the sender uses UDP GSO. */
-  readonly joined: (sent: readonly Bytes[], grouped: boolean) => readonly Bytes[];
+  readonly joined: (sent: readonly TestPacket[], grouped: boolean) => readonly TestPacket[];
 }
 
 /** TAP test exchanges. In both, the writer coalesces the segments into a GSO frame. */
@@ -42,43 +42,43 @@ export interface TapExchanges {
    * Sends to a device without offloads, so the kernel segments the frame and completes the
    * checksums.
    */
-  readonly toPlain: Exchange;
+  readonly toPlain: PacketExchange;
   /**
    * Sends to a device with offloads, so the data plane segments the frame and completes the
    * checksums.
    */
-  readonly toCutting: Exchange;
+  readonly toCutting: PacketExchange;
 }
 
-export function judgeUdp(offloads: Offloads, exchanges: UdpExchanges): void {
+export function verifyUdpOffloads(offloads: Offloads, exchanges: UdpExchanges): void {
   const sent = makeDatagrams();
   if (offloads.enabled('udp-segment')) {
-    const fault = compare(sent, exchanges.cut(sent));
-    if (fault === null) offloads.confirm('udp-segment', PASSED);
+    const fault = findPacketMismatch(sent, exchanges.cut(sent));
+    if (fault === null) offloads.confirm('udp-segment', SELF_TEST_PASSED);
     else offloads.fail('udp-segment', `self-test failed: ${fault}`);
   }
   if (offloads.enabled('udp-gro')) {
-    const fault = compare(sent, exchanges.joined(sent, offloads.enabled('udp-segment')));
-    if (fault === null) offloads.confirm('udp-gro', PASSED);
+    const fault = findPacketMismatch(sent, exchanges.joined(sent, offloads.enabled('udp-segment')));
+    if (fault === null) offloads.confirm('udp-gro', SELF_TEST_PASSED);
     else offloads.fail('udp-gro', `self-test failed: ${fault}`);
   }
 }
 
-export function judgeTap(offloads: Offloads, exchanges: TapExchanges): void {
+export function verifyTapOffloads(offloads: Offloads, exchanges: TapExchanges): void {
   if (!offloads.enabled('tap-checksum')) return;
   for (const isIpv6 of [false, true]) {
     const family = isIpv6 ? 'IPv6' : 'IPv4';
-    const open = [makeFrame(isIpv6, UDP, 1, true)];
-    const fault = compare([makeFrame(isIpv6, UDP, 1)], exchanges.toPlain(open));
+    const open = [makeTestFrame(isIpv6, UDP, 1, true)];
+    const fault = findPacketMismatch([makeTestFrame(isIpv6, UDP, 1)], exchanges.toPlain(open));
     if (fault !== null) offloads.fail('tap-checksum', `self-test failed over ${family}: ${fault}`);
     if (!offloads.enabled('tap-checksum')) return;
-    const datagrams = makeSegments(isIpv6, UDP);
+    const datagrams = makeTestSegments(isIpv6, UDP);
     const udpFault =
-      compare(datagrams, exchanges.toPlain(datagrams)) ??
-      compare(datagrams, exchanges.toCutting(datagrams));
+      findPacketMismatch(datagrams, exchanges.toPlain(datagrams)) ??
+      findPacketMismatch(datagrams, exchanges.toCutting(datagrams));
     if (udpFault !== null) offloads.fail('tap-udp', `self-test failed over ${family}: ${udpFault}`);
-    const segments = makeSegments(isIpv6, TCP);
-    const joinFault = compare(segments, exchanges.toPlain(segments));
+    const segments = makeTestSegments(isIpv6, TCP);
+    const joinFault = findPacketMismatch(segments, exchanges.toPlain(segments));
     if (joinFault !== null) {
       offloads.fail('tap-join', `self-test failed over ${family}: ${joinFault}`);
       // Segmentation cannot be tested if coalescing is broken, because there are no valid GSO
@@ -86,12 +86,12 @@ export function judgeTap(offloads: Offloads, exchanges: TapExchanges): void {
       continue;
     }
     if (!offloads.enabled('tap-segmentation')) continue;
-    const cutFault = compare(segments, exchanges.toCutting(segments));
+    const cutFault = findPacketMismatch(segments, exchanges.toCutting(segments));
     if (cutFault !== null)
       offloads.fail('tap-segmentation', `self-test failed over ${family}: ${cutFault}`);
   }
   for (const name of ['tap-checksum', 'tap-join', 'tap-segmentation', 'tap-udp'] as const) {
-    offloads.confirm(name, PASSED);
+    offloads.confirm(name, SELF_TEST_PASSED);
   }
 }
 
@@ -99,10 +99,13 @@ export function judgeTap(offloads: Offloads, exchanges: TapExchanges): void {
  * Returns a description of the first difference between sent and received packets, or null if they
  * match.
  */
-export function compare(sent: readonly Bytes[], arrived: readonly Bytes[]): string | null {
+export function findPacketMismatch(
+  sent: readonly TestPacket[],
+  arrived: readonly TestPacket[],
+): string | null {
   if (arrived.length !== sent.length) return `${arrived.length} of ${sent.length} arrived`;
   for (const [i, expected] of sent.entries()) {
-    const got = arrived[i] as Bytes;
+    const got = arrived[i] as TestPacket;
     if (got.length !== expected.length) {
       return `packet ${i} arrived with ${got.length} of ${expected.length} bytes`;
     }
@@ -112,7 +115,7 @@ export function compare(sent: readonly Bytes[], arrived: readonly Bytes[]): stri
   return null;
 }
 
-function makeDatagrams(): Bytes[] {
+function makeDatagrams(): TestPacket[] {
   return Array.from({ length: SEGMENTS }, (_, i) =>
     pattern(i, i === SEGMENTS - 1 ? LAST_SEGMENT_BYTES : SEGMENT_BYTES),
   );
@@ -122,17 +125,17 @@ function makeDatagrams(): Bytes[] {
  * Builds a flow of full-size segments with complete checksums. The last segment is shorter and, for
  * TCP, has PSH set.
  */
-export function makeSegments(isIpv6: boolean, transport: Transport): Bytes[] {
-  return Array.from({ length: SEGMENTS }, (_, i) => makeFrame(isIpv6, transport, i));
+export function makeTestSegments(isIpv6: boolean, transport: TransportProtocol): TestPacket[] {
+  return Array.from({ length: SEGMENTS }, (_, i) => makeTestFrame(isIpv6, transport, i));
 }
 
-function pattern(seed: number, bytes: number): Bytes {
+function pattern(seed: number, bytes: number): TestPacket {
   const out = new Uint8Array(bytes);
   for (let i = 0; i < bytes; i++) out[i] = (seed * 31 + i * PATTERN_STEP + (i >> 8)) & 0xff;
   return out;
 }
 
-function makeSegment(transport: Transport, index: number): Bytes {
+function makeSegment(transport: TransportProtocol, index: number): TestPacket {
   const isLast = index === SEGMENTS - 1;
   const payload = pattern(index, isLast ? LAST_SEGMENT_BYTES : SEGMENT_BYTES);
   const segment = new Uint8Array(transport.headerBytes + payload.length);
@@ -155,12 +158,12 @@ function makeSegment(transport: Transport, index: number): Bytes {
  * Builds one segment of the test flow, with the DF bit set. The checksum is partial if `isPartial`
  * is true, and complete otherwise.
  */
-export function makeFrame(
+export function makeTestFrame(
   isIpv6: boolean,
-  transport: Transport,
+  transport: TransportProtocol,
   index: number,
   isPartial = false,
-): Bytes {
+): TestPacket {
   const segment = makeSegment(transport, index);
   const ip = 14;
   const at = ip + (isIpv6 ? 40 : 20);

@@ -29,17 +29,17 @@ export const OFFLOAD_NAMES = [
 export type OffloadName = (typeof OFFLOAD_NAMES)[number];
 
 /** Values accepted by `--disable`: the offloads and two other data plane optimisations. */
-export const DATA_PATH_PARTS = [
+export const DATA_PATH_FEATURES = [
   ...OFFLOAD_NAMES,
   /** Busy polling before the thread sleeps. See busy-wait.ts. */
   'busy-poll',
   /** Sending ARP requests as unicast to the known address owner. See outbound/directed-arp.ts. */
   'directed-arp',
 ] as const;
-export type DataPathPart = (typeof DATA_PATH_PARTS)[number];
+export type DataPathFeature = (typeof DATA_PATH_FEATURES)[number];
 
 /** Status text for an offload that passed the self-test. */
-export const PASSED = 'passed the self-test';
+export const SELF_TEST_PASSED = 'passed the self-test';
 
 /** The state of one offload. This is plain data so that it can be sent between threads. */
 export interface OffloadState {
@@ -61,7 +61,7 @@ export class Offloads {
   /** State of each offload. BOUNDED by OFFLOAD_NAMES. */
   readonly #states = new Map<OffloadName, OffloadState>();
 
-  constructor(disabled: readonly DataPathPart[] = []) {
+  constructor(disabled: readonly DataPathFeature[] = []) {
     for (const name of OFFLOAD_NAMES) {
       this.#states.set(name, { name, enabled: true, reason: 'not tested', failed: false });
     }

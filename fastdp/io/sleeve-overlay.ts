@@ -5,7 +5,7 @@
 import { WeaveError } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
-import type { GroupMessage, GroupQuestion } from '../../core/multicast-group.js';
+import type { GroupMessage, GroupQuery } from '../../core/multicast-group.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type {
   ForwardingTables,
@@ -15,11 +15,17 @@ import type {
   PairKey,
 } from '../../mesh/overlay.js';
 import { EventFd } from '../../sys/eventfd.js';
-import type { HeardMac } from '../lane-macs.js';
-import { LATE_MS } from '../link/round-trip-meter.js';
+import type { ObservedMac } from '../lane-macs.js';
+import { PROBE_REPLY_TIMEOUT_MS } from '../link/round-trip-meter.js';
 import { DataPlaneThread } from './data-plane-thread.js';
-import type { Command, DeviceEvent, Report, SleeveOptions, SleeveStatus } from './messages.js';
-import { type OffloadName, PASSED } from './offloads.js';
+import type {
+  DataPlaneCommand,
+  DataPlaneReport,
+  DeviceEvent,
+  SleeveOptions,
+  SleeveStatus,
+} from './messages.js';
+import { type OffloadName, SELF_TEST_PASSED } from './offloads.js';
 
 /** Timeout for a status request. A healthy loop responds within milliseconds. */
 const STATUS_TIMEOUT_MS = 3000;
@@ -36,7 +42,7 @@ interface StatusRequest {
   readonly timer: NodeJS.Timeout;
 }
 
-type ReadyReport = Extract<Report, { type: 'ready' }>;
+type ReadyReport = Extract<DataPlaneReport, { type: 'ready' }>;
 
 export class SleeveOverlay implements Overlay {
   readonly name = 'sleeve';
@@ -46,7 +52,7 @@ export class SleeveOverlay implements Overlay {
   /** Called for each IGMP or MLD event snooped from local workloads. */
   onGroupMessage: (message: GroupMessage) => void = () => {};
   /** Called when a lane sees a source MAC address that the primary data plane should learn. */
-  onHeard: (heard: HeardMac) => void = () => {};
+  onHeard: (heard: ObservedMac) => void = () => {};
   /**
    * The lanes of the primary data plane, which includes them in its status, liveness check and
    * shutdown.
@@ -92,13 +98,13 @@ export class SleeveOverlay implements Overlay {
    */
   static async start(
     options: SleeveOptions,
-    modules: { readonly log: Logger; readonly openAfter?: Promise<void> | (() => Promise<void>) },
+    deps: { readonly log: Logger; readonly openAfter?: Promise<void> | (() => Promise<void>) },
   ): Promise<SleeveOverlay> {
-    const overlay = new SleeveOverlay(options, modules.log);
+    const overlay = new SleeveOverlay(options, deps.log);
     const started = new Promise<void>((resolve, reject) => {
       overlay.#settleStart = { resolve, reject };
     });
-    const { openAfter = Promise.resolve() } = modules;
+    const { openAfter = Promise.resolve() } = deps;
     const awaited = typeof openAfter === 'function' ? overlay.#whenLoaded(openAfter) : openAfter;
     const allowed = awaited.then(
       () => overlay.#thread.gate.open(),
@@ -141,7 +147,10 @@ export class SleeveOverlay implements Overlay {
   /** Whether every offload is enabled and passed the self-test. */
   get hasPassedTest(): boolean {
     const tested = this.#ready?.offloads ?? [];
-    return tested.length > 0 && tested.every(({ enabled, reason }) => enabled && reason === PASSED);
+    return (
+      tested.length > 0 &&
+      tested.every(({ enabled, reason }) => enabled && reason === SELF_TEST_PASSED)
+    );
   }
 
   get failedOffloads(): readonly OffloadName[] {
@@ -204,7 +213,7 @@ export class SleeveOverlay implements Overlay {
   }
 
   /** Sends an IGMP or MLD query to local workloads. */
-  askGroups(question: GroupQuestion): void {
+  sendMulticastQuery(question: GroupQuery): void {
     this.#send({ type: 'ask-groups', question });
   }
 
@@ -217,7 +226,7 @@ export class SleeveOverlay implements Overlay {
   }
 
   /** Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. */
-  hearReports(isWanted: boolean): void {
+  setReportDelivery(isWanted: boolean): void {
     this.#send({ type: 'hear-reports', isWanted });
   }
 
@@ -234,7 +243,7 @@ export class SleeveOverlay implements Overlay {
     this.#send({ type: 'leave-kernel' });
   }
 
-  hear(heard: HeardMac): void {
+  learnFromLane(heard: ObservedMac): void {
     this.#send({ type: 'heard', heard });
   }
 
@@ -281,7 +290,7 @@ export class SleeveOverlay implements Overlay {
     if (this.#state !== 'running') return Promise.reject(this.#endedError());
     const requestId = this.#nextRequestId++;
     return new Promise((resolve) => {
-      const timer = setTimeout(() => this.#takePong(requestId, 'lost'), LATE_MS);
+      const timer = setTimeout(() => this.#takePong(requestId, 'lost'), PROBE_REPLY_TIMEOUT_MS);
       this.#pings.set(requestId, (result) => {
         clearTimeout(timer);
         resolve(result);
@@ -321,11 +330,11 @@ export class SleeveOverlay implements Overlay {
     void thread.exited.then(() => clearTimeout(timer));
   }
 
-  #send(command: Command): void {
+  #send(command: DataPlaneCommand): void {
     if (this.#state === 'running') this.#thread.send(command);
   }
 
-  #handleReport(report: Report): void {
+  #handleReport(report: DataPlaneReport): void {
     switch (report.type) {
       case 'ready':
         this.#ready = report;

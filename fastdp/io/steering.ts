@@ -10,7 +10,7 @@
 import type { PeerName } from '../../core/peer-name.js';
 import { BpfMap, BpfProgram } from '../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../sys/bpf/bpf-assembler.js';
-import type { MacCopy } from '../lane-macs.js';
+import type { ReadonlyMacTable } from '../lane-macs.js';
 import type { MacObserver } from '../mac-table.js';
 import { readU48, writeU48 } from '../packet/datagram-layout.js';
 import { TCP, UDP } from '../packet/transport.js';
@@ -37,7 +37,7 @@ export interface SteeringHandles {
 }
 
 /** Owns the steering program and its maps. Used on the main thread. */
-export class Steering {
+export class QueueSteering {
   readonly handles: SteeringHandles;
   readonly program: BpfProgram;
   readonly #where = BpfMap.create('weave_where', SHAPE);
@@ -87,7 +87,7 @@ export class Steering {
  * A shared copy of the MAC table in the `where` map. The primary data plane writes it, and lanes
  * read it.
  */
-export class SharedMacs implements MacObserver, MacCopy {
+export class SharedMacs implements MacObserver, ReadonlyMacTable {
   readonly #localPeer: PeerName;
   readonly #map: BpfMap;
   readonly #changes: Int32Array;

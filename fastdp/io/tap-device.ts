@@ -7,18 +7,18 @@ import { errorCode } from '../../core/errors.js';
 import { Tap, type TapOptions } from '../../sys/ethernet/tap.js';
 import { Errno, errnoName } from '../../sys/libc.js';
 import { AddressCache, Memory } from '../../sys/memory.js';
-import { HANDED_UP_BYTES } from '../kernel/map-layout.js';
-import { OpenChecksum } from '../packet/open-checksum.js';
+import { PUNT_HEADER_BYTES } from '../kernel/map-layout.js';
+import { PartialChecksum } from '../packet/partial-checksum.js';
 import type { TapPort } from '../port-interfaces.js';
 import type { DeviceEvent } from './messages.js';
-import { type HandedUpSink, takeOrigin } from './offload/handed-up.js';
 import {
-  FrameJoiner,
-  type JoinedFrame,
-  type JoinSink,
-  MAX_JOINED,
+  type CoalescedFrame,
+  type CoalescerSink,
+  MAX_COALESCED_SEGMENTS,
+  SegmentCoalescer,
 } from './offload/join-segments.js';
-import { type FrameSink, FrameSplitter, type LargeFrameSink } from './offload/split-segments.js';
+import { type PuntedFrameSink, stripPuntHeader } from './offload/punted-frame.js';
+import { type FrameSink, FrameSplitter, type GsoFrameSink } from './offload/split-segments.js';
 import { NEEDS_CHECKSUM, VNET_HEADER_BYTES, VnetField } from './offload/vnet-header.js';
 import type { Offloads } from './offloads.js';
 
@@ -30,7 +30,7 @@ export const CAPTURE_BYTES = VNET_HEADER_BYTES + 65535 + 14 + 8;
 const REOPEN_MS = 1000;
 const IOVEC_BYTES = 16;
 /** Maximum iovecs per write: one for the headers and one per coalesced segment. */
-const MAX_PIECES = 1 + MAX_JOINED;
+const MAX_PIECES = 1 + MAX_COALESCED_SEGMENTS;
 
 export interface TapDeviceOptions extends Pick<TapOptions, 'isMultiQueue' | 'steeringFd'> {
   readonly name: string;
@@ -51,16 +51,16 @@ export class TapDevice implements TapPort {
   readonly #onEvent: (event: DeviceEvent) => void;
   readonly #memory: Memory;
   /** Receives frames punted by the kernel fast path. Null while the fast path is not in use. */
-  onHandedUp: HandedUpSink | null = null;
+  onPuntedFrame: PuntedFrameSink | null = null;
   readonly #splitter = new FrameSplitter();
-  readonly #joiner: FrameJoiner;
+  readonly #joiner: SegmentCoalescer;
   readonly #addresses = new AddressCache();
   readonly #noHeader = new Memory(VNET_HEADER_BYTES);
   /** The vnet header for a single frame with a partial checksum. */
   readonly #partialChecksumHeader = new Memory(VNET_HEADER_BYTES);
   /** The iovec array for the next write. */
   readonly #pieces = new Memory(MAX_PIECES * IOVEC_BYTES);
-  readonly #partialChecksum = new OpenChecksum();
+  readonly #partialChecksum = new PartialChecksum();
   /** Size of the vnet header, or 0 if checksum offload is disabled. */
   readonly #vnetBytes: number;
   readonly #joins: boolean;
@@ -87,14 +87,14 @@ export class TapDevice implements TapPort {
     this.#joins = options.offloads.enabled('tap-join');
     this.#partialChecksumHeader.bytes[VnetField.flags] = NEEDS_CHECKSUM;
     this.#tap = openTap(options);
-    if (!this.#tap.knowsLargeUdp)
+    if (!this.#tap.supportsUdpGso)
       options.offloads.withdraw('tap-udp', 'requires Linux 6.2 or later');
-    const sink: JoinSink = {
-      writeSingle: (buffer, offset, frameBytes, mayBeOpen) =>
-        this.#writeSingle(buffer, offset, frameBytes, mayBeOpen),
+    const sink: CoalescerSink = {
+      writeSingle: (buffer, offset, frameBytes, mayBePartial) =>
+        this.#writeSingle(buffer, offset, frameBytes, mayBePartial),
       writeJoined: (buffer, frame) => this.#writeJoined(buffer, frame),
     };
-    this.#joiner = new FrameJoiner(sink, options.offloads.enabled('tap-udp'));
+    this.#joiner = new SegmentCoalescer(sink, options.offloads.enabled('tap-udp'));
   }
 
   /** The interface name assigned by the kernel. */
@@ -128,7 +128,7 @@ export class TapDevice implements TapPort {
   drain(
     limit: number,
     onFrame: FrameSink,
-    onLarge: LargeFrameSink,
+    onLarge: GsoFrameSink,
     nowMs: number,
     isEnough: () => boolean = () => false,
   ): boolean {
@@ -156,10 +156,10 @@ export class TapDevice implements TapPort {
    * Writes a frame, or queues it for coalescing until `flush`. Returns false if the frame was
    * rejected.
    */
-  write(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean {
+  write(buffer: Uint8Array, offset: number, frameBytes: number, mayBePartial: boolean): boolean {
     if (this.#tap === null || offset < 0 || offset + frameBytes > buffer.length) return false;
-    if (!this.#joins) return this.#writeSingle(buffer, offset, frameBytes, mayBeOpen);
-    return this.#joiner.write(buffer, offset, frameBytes, mayBeOpen);
+    if (!this.#joins) return this.#writeSingle(buffer, offset, frameBytes, mayBePartial);
+    return this.#joiner.write(buffer, offset, frameBytes, mayBePartial);
   }
 
   /** Writes any frames that are queued for coalescing. */
@@ -201,12 +201,12 @@ export class TapDevice implements TapPort {
    * `FrameSplitter.split`. Returns null for an ordinary bridge frame.
    */
   #splitPunted(bytes: number): number | null {
-    const sink = this.onHandedUp;
+    const sink = this.onPuntedFrame;
     if (sink === null) return null;
     const { bytes: buffer, view } = this.#memory;
-    const vni = takeOrigin(buffer, view, bytes);
+    const vni = stripPuntHeader(buffer, view, bytes);
     if (vni < 0) return null;
-    return this.#splitter.split(buffer, view, bytes - HANDED_UP_BYTES, (from, offset, length) => {
+    return this.#splitter.split(buffer, view, bytes - PUNT_HEADER_BYTES, (from, offset, length) => {
       sink(vni, from, offset, length);
       return true;
     });
@@ -233,10 +233,10 @@ export class TapDevice implements TapPort {
     buffer: Uint8Array,
     offset: number,
     frameBytes: number,
-    mayBeOpen: boolean,
+    mayBePartial: boolean,
   ): boolean {
     let header = this.#noHeader;
-    if (mayBeOpen) {
+    if (mayBePartial) {
       if (this.#vnetBytes === 0) this.#partialChecksum.complete(buffer, offset, frameBytes);
       else if (this.#partialChecksum.find(buffer, offset, frameBytes))
         header = this.#describePartialChecksum();
@@ -254,7 +254,7 @@ export class TapDevice implements TapPort {
     return header;
   }
 
-  #writeJoined(buffer: Uint8Array, frame: JoinedFrame): boolean {
+  #writeJoined(buffer: Uint8Array, frame: CoalescedFrame): boolean {
     const base = this.#addresses.of(buffer);
     this.#setPiece(0, this.#addresses.of(frame.header), frame.headerBytes);
     for (let i = 0; i < frame.pieceCount; i++) {

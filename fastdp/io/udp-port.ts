@@ -1,6 +1,6 @@
 /** Implements DatagramPort with one pair of UDP sockets per address family. */
 import type { Family } from '../../core/ip.js';
-import type { Way } from '../../core/socket-address.js';
+import type { UnderlayPath } from '../../core/socket-address.js';
 import { Errno } from '../../sys/libc.js';
 import { Memory } from '../../sys/memory.js';
 import { SLOT_BYTES } from '../../sys/udp/receive-batch.js';
@@ -46,7 +46,7 @@ export class UdpPort implements DatagramPort {
   readonly #ipv4: Batches | null;
   readonly #ipv6: Batches | null;
   readonly #all: readonly SendBatch[];
-  readonly #handleFailure = (connId: number, errno: number, way: Way): void => {
+  readonly #handleFailure = (connId: number, errno: number, way: UnderlayPath): void => {
     const pathMtuBytes = errno === Errno.EMSGSIZE ? this.#pathMtu(way) : 0;
     this.onSendFailure({ connId, errno, pathMtuBytes });
   };
@@ -58,7 +58,7 @@ export class UdpPort implements DatagramPort {
    * Cache of the last path MTU lookup in this flush, since failures for one destination come in
    * bursts.
    */
-  #cachedMtuPath: Way | null = null;
+  #cachedMtuPath: UnderlayPath | null = null;
   #cachedMtu = 0;
 
   /** Creates the port from one socket pair per address family. `grouping` enables UDP GSO. */
@@ -95,12 +95,12 @@ export class UdpPort implements DatagramPort {
   }
 
   /** Disables UDP GSO for all connections. */
-  sendAllSingly(): void {
-    for (const batch of this.#all) batch.sendAllSingly();
+  disableUdpGso(): void {
+    for (const batch of this.#all) batch.disableGso();
   }
 
-  setSingle(connId: number, isSingle: boolean): void {
-    for (const batch of this.#all) batch.setSingle(connId, isSingle);
+  setGsoDisabled(connId: number, isSingle: boolean): void {
+    for (const batch of this.#all) batch.setGsoDisabled(connId, isSingle);
   }
 
   reserve(bytes: number): number {
@@ -108,7 +108,13 @@ export class UdpPort implements DatagramPort {
     return this.#next;
   }
 
-  commit(bytes: number, segmentBytes: number, way: Way, df: boolean, connId: number): void {
+  commit(
+    bytes: number,
+    segmentBytes: number,
+    way: UnderlayPath,
+    df: boolean,
+    connId: number,
+  ): void {
     const batches = (way.remote.family === 4 ? this.#ipv4 : this.#ipv6) as Batches;
     const batch = df ? batches.df : batches.plain;
     batch.add(this.#memory.address + this.#next, bytes, segmentBytes, way, connId);
@@ -126,7 +132,7 @@ export class UdpPort implements DatagramPort {
   }
 
   /** Returns the kernel's path MTU for a destination, or 0 if it is unavailable. */
-  #pathMtu(way: Way): number {
+  #pathMtu(way: UnderlayPath): number {
     if (way === this.#cachedMtuPath) return this.#cachedMtu;
     this.#cachedMtuPath = way;
     try {

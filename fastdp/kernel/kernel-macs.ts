@@ -11,7 +11,7 @@ import type { Timeout } from '../../core/clock.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 /** The kernel's MAC address map, implemented in io/mac-map.ts. */
-export interface AddressTable {
+export interface KernelMacMap {
   /** Maps a MAC address to a peer's short ID. Returns false if the map is full. */
   setAddress(mac: number, shortId: number): boolean;
   deleteAddress(mac: number): void;
@@ -23,9 +23,9 @@ export interface AddressTable {
 const MAX_SILENCE_MS = 10 * 60_000;
 const SCAN_MS = 60_000;
 
-export class KernelAddresses {
+export class KernelMacSync {
   readonly #localPeer: PeerName;
-  readonly #table: AddressTable;
+  readonly #table: KernelMacMap;
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   /** Remote addresses in the data plane's MAC table. BOUNDED by the size of that table. */
   readonly #known = new Map<number, PeerName>();
@@ -36,7 +36,7 @@ export class KernelAddresses {
   readonly #orphaned = new Map<number, number>();
   #scanAtMs: number | null = null;
 
-  constructor(localPeer: PeerName, table: AddressTable, nowMs: number) {
+  constructor(localPeer: PeerName, table: KernelMacMap, nowMs: number) {
     this.#localPeer = localPeer;
     this.#table = table;
     for (const mac of table.addresses()) this.#orphaned.set(mac, nowMs);

@@ -12,19 +12,19 @@
  * In a network with a password, a path is removed as soon as its connection closes, even between
  * trusted subnets, because the neighbour may have been removed from the network.
  */
-import { earliest, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
 import { type Ip, isIpv6, isLinkLocal, parseIp, toIp } from '../../core/ip.js';
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { ForwardingTables, OverlayEvent, OverlayPeering } from '../../mesh/overlay.js';
-import { LOOK_MS } from './answer-watch.js';
 import { readHeartbeat, vxlanOverheadBytes } from './heartbeat-frame.js';
 import { ANY_VNI, makeVni, vniDestination, vniSource } from './map-layout.js';
 import { type PathAction, PathLifecycle } from './path-lifecycle.js';
+import { COUNTER_POLL_MS } from './reply-monitor.js';
 
-export const LINGER_MS = 5 * 60_000;
+export const PATH_LINGER_MS = 5 * 60_000;
 /** How long a new connection or route must exist before it replaces a lingering path. */
-export const REPLACE_MS = 5_000;
+export const PATH_REPLACE_DELAY_MS = 5_000;
 /**
  * How long to keep accepting frames after a path is removed or a short ID changes, since the peer
  * may learn of the change later.
@@ -55,13 +55,13 @@ export interface KernelRoute {
  * An allowed VXLAN sender: an IP address and a VNI. The VNI is ANY_VNI for a peer that relays
  * frames.
  */
-export interface KernelPair {
+export interface VxlanSender {
   readonly remoteIp: Ip;
   readonly vni: number;
 }
 
 /** The heartbeat state that the eBPF program recorded for one connection. */
-export interface NotedHeartbeats {
+export interface RecordedHeartbeats {
   readonly count: number;
   readonly remoteIp: Ip;
   /** Bytes 22 to 29 of the most recent heartbeat. */
@@ -69,7 +69,7 @@ export interface NotedHeartbeats {
 }
 
 /** Cumulative number of frames that the kernel has exchanged with a peer. */
-export interface Frames {
+export interface FrameCounts {
   readonly framesSent: number;
   readonly framesReceived: number;
 }
@@ -78,12 +78,12 @@ export interface Frames {
 export interface PathTables {
   setRoute(shortId: number, route: KernelRoute): void;
   deleteRoute(shortId: number): void;
-  allow(pair: KernelPair, shortId: number): void;
-  refuse(pair: KernelPair): void;
+  allow(pair: VxlanSender, shortId: number): void;
+  refuse(pair: VxlanSender): void;
   expectHeartbeats(uid: bigint): void;
   ignoreHeartbeats(uid: bigint): void;
-  heartbeats(uid: bigint): NotedHeartbeats | null;
-  traffic(shortId: number): Frames;
+  heartbeats(uid: bigint): RecordedHeartbeats | null;
+  traffic(shortId: number): FrameCounts;
 }
 
 export interface KernelPathsOptions {
@@ -97,7 +97,7 @@ export interface KernelPathsOptions {
 export interface KernelPathsModules {
   readonly tables: PathTables;
   readonly sendHeartbeat: (
-    way: KernelPair & { readonly localIp: Ip },
+    way: VxlanSender & { readonly localIp: Ip },
     uid: bigint,
     frameBytes: number,
   ) => void;
@@ -122,7 +122,7 @@ interface Path {
   readonly isPinned: boolean;
   /** Heartbeat and frame counts at the last poll. */
   heartbeats: number;
-  frames: Frames | null;
+  frames: FrameCounts | null;
   confirmedMs: number | null;
   /**
    * The address from which frames are accepted and whether it may relay, or null if none is
@@ -146,14 +146,14 @@ interface Lingering extends Omit<KernelRoute, 'vni'> {
 /** The eBPF map contents for one short ID. */
 interface Entry {
   readonly route: KernelRoute | null;
-  readonly pairs: readonly KernelPair[];
+  readonly pairs: readonly VxlanSender[];
 }
 
 const NO_ENTRY: Entry = { route: null, pairs: [] };
 
 export class KernelPaths {
   readonly #options: KernelPathsOptions;
-  readonly #modules: KernelPathsModules;
+  readonly #deps: KernelPathsModules;
   /** Paths by connection ID. BOUNDED by the mesh's connection limit. */
   readonly #paths = new Map<number, Path>();
   /** Lingering paths by short ID. BOUNDED by the number of short IDs, as is `#entries`. */
@@ -163,7 +163,7 @@ export class KernelPaths {
    * Former senders that are still accepted until a deadline. BOUNDED by the number of map changes
    * within RETIRE_MS.
    */
-  #retired: { readonly pair: KernelPair; readonly untilMs: number }[] = [];
+  #retired: { readonly pair: VxlanSender; readonly untilMs: number }[] = [];
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
   #unicast: ReadonlyMap<PeerName, PeerName> = new Map();
   /** Event queue for `pollEvent`. BOUNDED, because the caller drains it after every input. */
@@ -172,9 +172,9 @@ export class KernelPaths {
   /** The reason the fast path was permanently disabled, or null while it is available. */
   #abandoned: string | null = null;
 
-  constructor(options: KernelPathsOptions, modules: KernelPathsModules) {
+  constructor(options: KernelPathsOptions, deps: KernelPathsModules) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -183,13 +183,13 @@ export class KernelPaths {
    */
   inherit(
     routes: ReadonlyMap<number, KernelRoute>,
-    pairs: readonly KernelPair[],
+    pairs: readonly VxlanSender[],
     nowMs: number,
   ): void {
     for (const pair of pairs) {
       const route = routes.get(vniSource(pair.vni));
       const isWanted = route !== undefined && isSamePair(pair, returnSender(route));
-      if (!isWanted) this.#modules.tables.refuse(pair);
+      if (!isWanted) this.#deps.tables.refuse(pair);
     }
     for (const [shortId, { remoteIp, localIp, vni, maxFrameBytes }] of routes) {
       const ownShortId = vniSource(vni);
@@ -220,7 +220,7 @@ export class KernelPaths {
     const remoteIp = parseIp(peering.remoteIp);
     const localIp = parseIp(peering.localIp);
     const overheadBytes = vxlanOverheadBytes(remoteIp);
-    const maxFrameBytes = longestFrame(this.#modules.underlayMtu(remoteIp, localIp), overheadBytes);
+    const maxFrameBytes = longestFrame(this.#deps.underlayMtu(remoteIp, localIp), overheadBytes);
     this.#paths.set(connId, {
       connId,
       peer: remotePeer,
@@ -243,7 +243,7 @@ export class KernelPaths {
     const path = this.#paths.get(connId);
     if (path === undefined || path.confirmedMs !== null) return;
     path.confirmedMs = nowMs;
-    this.#modules.tables.expectHeartbeats(path.uid);
+    this.#deps.tables.expectHeartbeats(path.uid);
     this.#begin(path, nowMs);
   }
 
@@ -270,7 +270,7 @@ export class KernelPaths {
   setPathMtu(connId: number, pathMtu: number, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
-    path.lifecycle.setLongest(longestFrame(pathMtu, path.overheadBytes), nowMs);
+    path.lifecycle.setMaxFrameBytes(longestFrame(pathMtu, path.overheadBytes), nowMs);
     this.#drain(path, nowMs);
   }
 
@@ -279,7 +279,7 @@ export class KernelPaths {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
     this.#paths.delete(connId);
-    if (path.confirmedMs !== null) this.#modules.tables.ignoreHeartbeats(path.uid);
+    if (path.confirmedMs !== null) this.#deps.tables.ignoreHeartbeats(path.uid);
     const { peer, used } = path;
     const shortId = this.#shortIds.get(peer);
     const ownShortId = this.#shortIds.get(this.#options.localPeer);
@@ -320,10 +320,10 @@ export class KernelPaths {
   nextTimeout(): Timeout | null {
     let next: Timeout | null = null;
     for (const { lifecycle } of this.#paths.values()) {
-      next = earliest(next, lifecycle.nextTimeout());
+      next = earliestTimeout(next, lifecycle.nextTimeout());
     }
     if (this.#pollAtMs === null) return next;
-    return earliest(next, { atMs: this.#pollAtMs, reason: 'kernel-poll' });
+    return earliestTimeout(next, { atMs: this.#pollAtMs, reason: 'kernel-poll' });
   }
 
   handleTimeout(nowMs: number): void {
@@ -378,7 +378,7 @@ export class KernelPaths {
 
   #pollPath(path: Path, nowMs: number): void {
     if (path.lifecycle.state === 'prepared') return;
-    const { tables } = this.#modules;
+    const { tables } = this.#deps;
     const shortId = this.#shortIds.get(path.peer);
     const [before, now] = [path.frames, shortId === undefined ? null : tables.traffic(shortId)];
     path.frames = now;
@@ -410,7 +410,7 @@ export class KernelPaths {
       case 'send-heartbeat': {
         const to = this.#pairTo(path);
         const { localIp, uid } = path;
-        if (to !== null) this.#modules.sendHeartbeat({ ...to, localIp }, uid, action.frameBytes);
+        if (to !== null) this.#deps.sendHeartbeat({ ...to, localIp }, uid, action.frameBytes);
         return false;
       }
       case 'doubt':
@@ -438,7 +438,7 @@ export class KernelPaths {
   }
 
   /** Returns the address and VNI for sending to the neighbour, or null if a short ID is unknown. */
-  #pairTo({ peer, lifecycle }: Path): KernelPair | null {
+  #pairTo({ peer, lifecycle }: Path): VxlanSender | null {
     const shortId = this.#shortIds.get(peer);
     const ownShortId = this.#shortIds.get(this.#options.localPeer);
     if (shortId === undefined || ownShortId === undefined) return null;
@@ -499,7 +499,7 @@ export class KernelPaths {
   }
 
   #syncEntry(shortId: number, entry: Entry, nowMs: number): void {
-    const { tables } = this.#modules;
+    const { tables } = this.#deps;
     const before = this.#entries.get(shortId) ?? NO_ENTRY;
     // Allow the sender before adding the route, so that its replies are accepted.
     for (const pair of entry.pairs) {
@@ -527,20 +527,20 @@ export class KernelPaths {
     this.#refuseRetired((_, untilMs) => untilMs <= nowMs);
   }
 
-  #refuseRetired(isOver: (pair: KernelPair, untilMs: number) => boolean): void {
+  #refuseRetired(isOver: (pair: VxlanSender, untilMs: number) => boolean): void {
     const over = this.#retired.filter(({ pair, untilMs }) => isOver(pair, untilMs));
     if (over.length === 0) return;
     this.#retired = this.#retired.filter((old) => !over.includes(old));
-    for (const { pair } of over) this.#modules.tables.refuse(pair);
+    for (const { pair } of over) this.#deps.tables.refuse(pair);
   }
 
   #isReplaced(path: Lingering, shortId: number, nowMs: number): boolean {
     const ageMs = nowMs - path.sinceMs;
-    if (ageMs < REPLACE_MS) return false;
-    if (ageMs >= LINGER_MS) return true;
+    if (ageMs < PATH_REPLACE_DELAY_MS) return false;
+    if (ageMs >= PATH_LINGER_MS) return true;
     for (const { peer, confirmedMs } of this.#paths.values()) {
       if (!this.#isPeer(peer, path, shortId)) continue;
-      return confirmedMs !== null && nowMs - confirmedMs >= REPLACE_MS;
+      return confirmedMs !== null && nowMs - confirmedMs >= PATH_REPLACE_DELAY_MS;
     }
     return [...this.#unicast.keys()].some((peer) => this.#isPeer(peer, path, shortId));
   }
@@ -553,8 +553,9 @@ export class KernelPaths {
     let inMs = this.#lingering.size + this.#retired.length > 0 ? LINGER_CHECK_MS : null;
     for (const { lifecycle, confirmedMs } of this.#paths.values()) {
       if (lifecycle.state === 'prepared') continue;
-      const isNew = lifecycle.state === 'probing' && nowMs - (confirmedMs ?? 0) < REPLACE_MS;
-      inMs = Math.min(inMs ?? LOOK_MS, isNew ? FAST_POLL_MS : LOOK_MS);
+      const isNew =
+        lifecycle.state === 'probing' && nowMs - (confirmedMs ?? 0) < PATH_REPLACE_DELAY_MS;
+      inMs = Math.min(inMs ?? COUNTER_POLL_MS, isNew ? FAST_POLL_MS : COUNTER_POLL_MS);
     }
     this.#pollAtMs = inMs === null ? null : nowMs + inMs;
   }
@@ -564,12 +565,12 @@ const longestFrame = (pathMtu: number, overheadBytes: number): number =>
   Math.min(pathMtu - overheadBytes, MAX_FRAME_BYTES);
 
 /** Returns the sender address and VNI of return traffic for a route. */
-const returnSender = ({ remoteIp, vni }: KernelRoute): KernelPair => ({
+const returnSender = ({ remoteIp, vni }: KernelRoute): VxlanSender => ({
   remoteIp,
   vni: makeVni(vniDestination(vni), vniSource(vni)),
 });
 
-const isSamePair = (a: KernelPair, b: KernelPair): boolean =>
+const isSamePair = (a: VxlanSender, b: VxlanSender): boolean =>
   a.remoteIp === b.remoteIp && a.vni === b.vni;
 
 const isSameRoute = (a: KernelRoute, b: KernelRoute): boolean =>

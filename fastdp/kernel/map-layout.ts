@@ -7,7 +7,7 @@
  */
 
 /** Layout version, which is included in the map names. */
-export const LAYOUT = 4;
+export const MAP_LAYOUT_VERSION = 4;
 
 /**
  * The skb priority of outgoing VXLAN packets ("WN"). The firewall uses it to distinguish them from
@@ -16,14 +16,14 @@ export const LAYOUT = 4;
 export const VXLAN_PRIORITY = 0x574e_0000;
 
 /** Number of possible 12-bit short IDs. Source: docs/reference/wire-protocol.md 4.3. */
-export const SHORT_IDS = 4096;
+export const SHORT_ID_COUNT = 4096;
 
 /**
  * Layout of the `addresses` map, which maps a MAC address to its peer.
  * key: 0 MAC (6) · 6 zero (2)
  * value: 0 short ID of the peer · 4 seen flag, set by each frame from the address
  */
-export const ADDRESSES = { keyBytes: 8, valueBytes: 8, seen: 4 } as const;
+export const ADDRESSES_MAP_LAYOUT = { keyBytes: 8, valueBytes: 8, seen: 4 } as const;
 
 /**
  * Layout of the kernel's `struct bpf_tunnel_key`: 0 VNI · 4 remote address · 21 TTL · 28 local
@@ -51,44 +51,55 @@ export const TunnelFlag = { ipv6: 1, noChecksum: 2, dontFragment: 4 } as const;
  * value: 0 tunnel key (44) · 44 tunnel flags · 48 maximum frame size, including the Ethernet header ·
  * 52 MSS clamping flag, which punts TCP SYNs to the router
  */
-export const ROUTES = { valueBytes: 56, key: 0, flags: 44, maxFrame: 48, clamps: 52 } as const;
+export const ROUTES_MAP_LAYOUT = {
+  valueBytes: 56,
+  key: 0,
+  flags: 44,
+  maxFrame: 48,
+  clamps: 52,
+} as const;
 
 /**
  * Layout of the `pairs` map, which lists the allowed senders.
  * key: 0 IP address (16) · 16 VNI, or ANY_VNI for a relay · 20 always 1, so that no key is zero
  * value: 0 short ID of the sender
  */
-export const PAIRS = { keyBytes: 24, valueBytes: 4, vni: 16, mark: 20 } as const;
+export const PAIRS_MAP_LAYOUT = { keyBytes: 24, valueBytes: 4, vni: 16, mark: 20 } as const;
 export const ANY_VNI = 0xffff_ffff;
 
 /**
  * Layout of the `senders` map, which caches each peer's latest `pairs` key by short ID. The value
  * is all zeros if there is no such key.
  */
-export const SENDERS = { valueBytes: PAIRS.keyBytes } as const;
+export const SENDERS_MAP_LAYOUT = { valueBytes: PAIRS_MAP_LAYOUT.keyBytes } as const;
 
 /**
  * Layout of the `heartbeats` map, which records received heartbeats by connection UID (8,
  * big-endian).
  * value: 0 count · 8 sender's IP address (16) · 24 bytes 22 to 29 of the frame
  */
-export const HEARTBEATS = { keyBytes: 8, valueBytes: 32, remote: 8, rest: 24 } as const;
+export const HEARTBEATS_MAP_LAYOUT = { keyBytes: 8, valueBytes: 32, remote: 8, rest: 24 } as const;
 
 /**
  * Layout of the `traffic` map, which holds the counters for each peer by short ID.
  * value, 8 bytes each: 0 frames sent · 8 bytes sent · 16 frames received · 24 bytes received
  */
-export const TRAFFIC = { valueBytes: 32, sent: 0, received: 16 } as const;
+export const TRAFFIC_MAP_LAYOUT = { valueBytes: 32, sent: 0, received: 16 } as const;
 
 /** Drop reasons, in the order of their 8-byte counters in the `refused` map. */
-export const REFUSALS = ['unknown-sender', 'malformed', 'bad-heartbeat', 'not-handed-on'] as const;
-export type Refusal = (typeof REFUSALS)[number];
+export const KERNEL_DROP_REASONS = [
+  'unknown-sender',
+  'malformed',
+  'bad-heartbeat',
+  'not-handed-on',
+] as const;
+export type KernelDropReason = (typeof KERNEL_DROP_REASONS)[number];
 
 /**
  * Size of the header prepended to frames that are punted to the router: 0 zero (10) · 10 VNI. No
  * real Ethernet frame starts with these bytes.
  */
-export const HANDED_UP_BYTES = 14;
+export const PUNT_HEADER_BYTES = 14;
 
 /**
  * Encodes the source and destination short IDs as a VNI. Source: docs/reference/wire-protocol.md

@@ -16,10 +16,10 @@
  *   again. Alternatively, the remote router may be stalled while its kernel keeps forwarding, so
  *   the path is taken out of use only if that router responds over TCP.
  */
-import { earliest, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
-import { AnswerWatch, LOOK_MS, MAX_ROUND_TRIP_MS } from './answer-watch.js';
 import { HeartbeatTag, SHORT_HEARTBEAT } from './heartbeat-frame.js';
+import { COUNTER_POLL_MS, MAX_ROUND_TRIP_MS, ReplyMonitor } from './reply-monitor.js';
 
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;
@@ -35,7 +35,7 @@ const HEARTBEAT_MS = 500;
  * Age after which a heartbeat is overdue if frames are still arriving. Allows for one poll interval
  * at each end.
  */
-const DUE_MS = HEARTBEAT_MS + 2 * LOOK_MS;
+const DUE_MS = HEARTBEAT_MS + 2 * COUNTER_POLL_MS;
 /** Interval between requests for an overdue heartbeat. */
 const OVERDUE_RETRY_MS = 300;
 const V3_SILENT_MS = 5_000;
@@ -90,7 +90,7 @@ export class PathLifecycle {
   #askAtMs: number | null = null;
   /** Deadline for the next heartbeat, after which the peer is considered silent. */
   #silentAtMs: number | null = null;
-  readonly #answers = new AnswerWatch();
+  readonly #answers = new ReplyMonitor();
   #echoSentMs = 0;
   /** Whether frames were sent since the previous poll. */
   #isSending = false;
@@ -135,7 +135,7 @@ export class PathLifecycle {
   }
 
   /** Updates the maximum frame size after a path MTU change. */
-  setLongest(frameBytes: number, nowMs: number): void {
+  setMaxFrameBytes(frameBytes: number, nowMs: number): void {
     if (frameBytes === this.#fullBytes) return;
     this.#fullBytes = frameBytes;
     if (this.#state === 'prepared') return;
@@ -160,7 +160,7 @@ export class PathLifecycle {
   handleFrames(hasSent: boolean, hasReceived: boolean, nowMs: number): void {
     this.#isSending = hasSent;
     if (this.#state !== 'in-use' || !this.#isV3Peer) return;
-    const isFirst = !this.#answers.isAsking;
+    const isFirst = !this.#answers.isProbing;
     this.#answers.handleFrames(hasSent, hasReceived, nowMs);
     if (this.#leaveIfDead(nowMs)) return;
     // The remote kernel records only the latest heartbeat, so send one kind at a time. A full-size
@@ -168,7 +168,7 @@ export class PathLifecycle {
     if (hasSent && nowMs >= this.#sentMs + HEARTBEAT_MS) {
       this.#heartbeatAtMs = nowMs;
       this.#askedMs = nowMs;
-    } else if (this.#answers.isAsking && nowMs >= this.#askedMs + LOOK_MS / 2) {
+    } else if (this.#answers.isProbing && nowMs >= this.#askedMs + COUNTER_POLL_MS / 2) {
       this.#askedMs = nowMs;
       this.#sendShort(SHORT_HEARTBEAT.question, isFirst ? 1 : COPIES);
     }
@@ -255,11 +255,11 @@ export class PathLifecycle {
   nextTimeout(): Timeout | null {
     if (this.#state === 'prepared') return null;
     let next = timeoutAt(this.#heartbeatAtMs, 'kernel-heartbeat');
-    next = earliest(next, timeoutAt(this.#retryFullAtMs, 'kernel-path-retry'));
-    next = earliest(next, timeoutAt(this.#leaveAtMs, 'kernel-path-left'));
-    next = earliest(next, timeoutAt(this.#askAtMs, 'kernel-heartbeat-overdue'));
-    next = earliest(next, timeoutAt(this.#answers.deadlineMs, 'kernel-frames-unanswered'));
-    return earliest(next, timeoutAt(this.#silentAtMs, 'kernel-path-silence'));
+    next = earliestTimeout(next, timeoutAt(this.#retryFullAtMs, 'kernel-path-retry'));
+    next = earliestTimeout(next, timeoutAt(this.#leaveAtMs, 'kernel-path-left'));
+    next = earliestTimeout(next, timeoutAt(this.#askAtMs, 'kernel-heartbeat-overdue'));
+    next = earliestTimeout(next, timeoutAt(this.#answers.deadlineMs, 'kernel-frames-unanswered'));
+    return earliestTimeout(next, timeoutAt(this.#silentAtMs, 'kernel-path-silence'));
   }
 
   /** Runs the expired timers. Pass all received heartbeats to `handleHeartbeat` first. */

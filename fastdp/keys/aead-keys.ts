@@ -11,7 +11,7 @@ import {
   type AeadFactory,
   type AeadOpener,
   type AeadSealer,
-  MAX_GROUP,
+  MAX_BATCH_DATAGRAMS,
 } from '../../core/crypto/datagram-ciphers.js';
 import { DropReason } from '../drop-reason.js';
 import {
@@ -53,7 +53,7 @@ export class SendKeys {
   }
 
   /** Whether the key has reached its usage limit, which happens only if the peer does not rekey. */
-  get isWornOut(): boolean {
+  get isExhausted(): boolean {
     return this.#datagrams >= MAX_DATAGRAMS || this.#bytes >= MAX_BYTES;
   }
 
@@ -87,7 +87,7 @@ export class SendKeys {
   }
 
   /**
-   * Encrypts a batch of up to MAX_GROUP datagrams in place. They are `stride` bytes apart and have
+   * Encrypts a batch of up to MAX_BATCH_DATAGRAMS datagrams in place. They are `stride` bytes apart and have
    * the same length, except that the last may be shorter.
    */
   sealGroup(
@@ -103,7 +103,7 @@ export class SendKeys {
     const { epoch, sealer } = this.#current;
     for (let i = 0; i < count; i++) writeU16(buffer, offset + i * stride + EPOCH_OFFSET, epoch);
     const at = offset + COUNTER_OFFSET;
-    sealer.sealGroup(buffer, at, count, stride, plaintextBytes, lastPlaintextBytes);
+    sealer.sealBatch(buffer, at, count, stride, plaintextBytes, lastPlaintextBytes);
   }
 
   /** Destroys the keys. The object must not be used afterwards. */
@@ -122,8 +122,8 @@ export class SendKeys {
 }
 
 /** The result of batch decryption for one datagram. */
-export const Opened = { notTried: 0, genuine: 1, forged: 2 } as const;
-export type Opened = (typeof Opened)[keyof typeof Opened];
+export const DecryptResult = { notTried: 0, genuine: 1, forged: 2 } as const;
+export type DecryptResult = (typeof DecryptResult)[keyof typeof DecryptResult];
 
 /** Minimum datagram size: the header, counter and tag. */
 const MIN_BYTES = COUNTER_OFFSET + 8 + 16;
@@ -176,7 +176,7 @@ export class ReceiveKeys {
     buffer: Uint8Array,
     offset: number,
     bytes: number,
-    opened: Opened = Opened.notTried,
+    opened: DecryptResult = DecryptResult.notTried,
   ): DropReason {
     const epoch = this.#find(buffer, offset);
     if (epoch === null) return DropReason.epochUnknown;
@@ -185,9 +185,9 @@ export class ReceiveKeys {
     const counter = readU32(buffer, offset + COUNTER_OFFSET + 4);
     if (!epoch.window.isFresh(counter)) return DropReason.replayed;
     const isGenuine =
-      opened === Opened.notTried
+      opened === DecryptResult.notTried
         ? epoch.opener.open(buffer, offset + COUNTER_OFFSET, bytes - COUNTER_OFFSET)
-        : opened === Opened.genuine;
+        : opened === DecryptResult.genuine;
     if (!isGenuine) return DropReason.forged;
     epoch.window.note(counter);
     return DropReason.none;
@@ -197,7 +197,7 @@ export class ReceiveKeys {
    * Decrypts in place the leading datagrams of a batch that have the same sender and epoch. The
    * caller must still pass each datagram and its result to `open` for the replay check.
    * @param stride Length of every datagram except the last.
-   * @param results Receives one result per datagram. Must hold at least MAX_GROUP entries.
+   * @param results Receives one result per datagram. Must hold at least MAX_BATCH_DATAGRAMS entries.
    */
   openGroup(
     buffer: Uint8Array,
@@ -211,7 +211,7 @@ export class ReceiveKeys {
     const end = offset + bytes;
     let count = 0;
     let lastBytes = stride;
-    for (let at = offset; at < end && count < MAX_GROUP; at += stride) {
+    for (let at = offset; at < end && count < MAX_BATCH_DATAGRAMS; at += stride) {
       const own = Math.min(stride, end - at);
       if (own < MIN_BYTES || !hasSamePrefix(buffer, offset, at)) break;
       lastBytes = own;
@@ -220,9 +220,9 @@ export class ReceiveKeys {
     if (count < 2) return;
     const counters = offset + COUNTER_OFFSET;
     const [full, last] = [stride - COUNTER_OFFSET, lastBytes - COUNTER_OFFSET];
-    epoch.opener.openGroup(buffer, counters, count, stride, full, last, results);
+    epoch.opener.openBatch(buffer, counters, count, stride, full, last, results);
     for (let i = 0; i < count; i++) {
-      results[i] = results[i] === 1 ? Opened.genuine : Opened.forged;
+      results[i] = results[i] === 1 ? DecryptResult.genuine : DecryptResult.forged;
     }
   }
 

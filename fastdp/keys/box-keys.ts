@@ -4,7 +4,7 @@
  */
 import { wipe } from '../../core/bytes.js';
 
-export class BoxKeys {
+export class SecretboxKeys {
   /** The current send key. */
   sealing: Uint8Array;
   /** The receive keys. The peer may be using either the newest or the previous key. */

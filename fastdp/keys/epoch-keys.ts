@@ -24,7 +24,7 @@ const CONTEXT_END = [0x57, 0x4e, 1];
 /**
  * Returns the implementation of an AEAD cipher. Throws if the cipher's library is not available.
  */
-export function factoryOf(ciphers: AeadCiphers, cipher: DataCipher): AeadFactory {
+export function getAeadFactory(ciphers: AeadCiphers, cipher: DataCipher): AeadFactory {
   const factory = cipher === 'aegis-256' ? ciphers.aegis : ciphers.aead;
   if (factory == null)
     throw new Error(`no library for the ${cipher} cipher is available on this host`);
@@ -32,7 +32,7 @@ export function factoryOf(ciphers: AeadCiphers, cipher: DataCipher): AeadFactory
 }
 
 /** One direction of a connection. */
-export interface Direction {
+export interface KeyDirection {
   readonly cipher: DataCipher;
   /** Lane number, or 0 for the primary data plane. */
   readonly lane: number;
@@ -56,7 +56,7 @@ export interface EpochKeys {
  * session key is not retained.
  */
 export function deriveEpochKeys(
-  { cipher, lane, connectionUid, sender, receiver }: Direction,
+  { cipher, lane, connectionUid, sender, receiver }: KeyDirection,
   epoch: number,
   sessionKey: Uint8Array,
 ): EpochKeys {

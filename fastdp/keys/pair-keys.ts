@@ -23,11 +23,11 @@ import {
   sealedCounter,
   writeSealedHeader,
 } from '../packet/sealed-frame.js';
-import { expandKey, factoryOf, GCM_CONTEXT_BYTES } from './epoch-keys.js';
+import { expandKey, GCM_CONTEXT_BYTES, getAeadFactory } from './epoch-keys.js';
 import { ReplayWindow } from './replay-window.js';
 
 /** Rekey interval while frames are flowing. The peer with the lower name initiates the rekey. */
-export const PAIR_KEY_MS = 3 * 60_000;
+export const PAIR_REKEY_INTERVAL_MS = 3 * 60_000;
 /** Extra time that the peer with the higher name waits before initiating a rekey itself. */
 const REKEY_GRACE_MS = 10_000;
 const PREVIOUS_KEY_MS = 60_000;
@@ -92,7 +92,7 @@ export class PairKeys {
     // An existing key with the same epoch must predate a restart of the peer, so discard it.
     for (const old of [this.#current, this.#previous]) if (old?.epoch === epoch) this.#drop(old);
     const label = `weave-net pair ${cipher} 1 `;
-    const aead = factoryOf(this.#ciphers, cipher);
+    const aead = getAeadFactory(this.#ciphers, cipher);
     const sealer = expandKey(key, NO_SALT, label, localPeer, remotePeer);
     const opener = expandKey(key, NO_SALT, label, remotePeer, localPeer);
     this.#next = {
@@ -104,7 +104,8 @@ export class PairKeys {
     };
     for (const bytes of [sealer.key, sealer.salt, opener.key, opener.salt]) wipe(bytes);
     if (isReady) this.#sealing = this.#next;
-    this.#renewAtMs = nowMs + PAIR_KEY_MS + (localPeer < remotePeer ? 0 : REKEY_GRACE_MS);
+    this.#renewAtMs =
+      nowMs + PAIR_REKEY_INTERVAL_MS + (localPeer < remotePeer ? 0 : REKEY_GRACE_MS);
   }
 
   /**

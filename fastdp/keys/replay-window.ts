@@ -9,7 +9,7 @@ const WORD_MASK = WORDS - 1;
 /**
  * Window size. It is one word smaller than the ring, because the ring is cleared a word at a time.
  */
-export const WINDOW_SPAN = BITS - 32;
+export const REPLAY_WINDOW_SIZE = BITS - 32;
 
 /** A replay filter for unsigned 32-bit counters. */
 export class ReplayWindow {
@@ -21,7 +21,7 @@ export class ReplayWindow {
   /** Returns false if the counter has already been seen or is older than the window. */
   isFresh(number: number): boolean {
     if (number >= this.#next) return true;
-    if (this.#next - number > WINDOW_SPAN) return false;
+    if (this.#next - number > REPLAY_WINDOW_SIZE) return false;
     const words = this.#words as Uint32Array;
     const word = words[(number >>> 5) & WORD_MASK] as number;
     return (word & (1 << (number & 31))) === 0;

@@ -4,14 +4,14 @@
  */
 import type { Timeout } from '../../core/clock.js';
 import { type Endpoint, formatEndpoint } from '../../core/ip.js';
-import type { SocketAddress, Way } from '../../core/socket-address.js';
-import type { Traffic } from '../counters.js';
+import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
+import type { PeerTrafficCounters } from '../counters.js';
 
 /**
  * Control frames that carry the connection UID, distinguished by their length. Legacy peers support
  * only heartbeats.
  */
-export const ContactFrame = {
+export const ReachabilityFrame = {
   /** Announces that the sender is using this path. */
   heartbeat: 22,
   /** A path probe, which requests a reply to its source address. */
@@ -19,20 +19,24 @@ export const ContactFrame = {
   answer: 24,
 } as const;
 
-export const isContactFrame = (frameBytes: number): boolean =>
-  frameBytes >= ContactFrame.heartbeat && frameBytes <= ContactFrame.answer;
+export const isReachabilityFrame = (frameBytes: number): boolean =>
+  frameBytes >= ReachabilityFrame.heartbeat && frameBytes <= ReachabilityFrame.answer;
 
-export type ContactFrame = (typeof ContactFrame)[keyof typeof ContactFrame];
+export type ReachabilityFrame = (typeof ReachabilityFrame)[keyof typeof ReachabilityFrame];
 
-export type ContactAction =
-  | { readonly type: 'send-contact'; readonly frameBytes: ContactFrame; readonly way: Way }
+export type ReachabilityAction =
+  | {
+      readonly type: 'send-contact';
+      readonly frameBytes: ReachabilityFrame;
+      readonly way: UnderlayPath;
+    }
   /** Sends an MTU probe, which a legacy peer acknowledges over the control connection. */
   | { readonly type: 'test-way' }
   | { readonly type: 'control'; readonly subTag: number; readonly data: Uint8Array }
   /** Reports this host's reflexive address, as observed by the neighbour. */
   | { readonly type: 'seen'; readonly endpoint: Endpoint };
 
-export interface ContactOptions {
+export interface ReachabilityOptions {
   /**
    * The peer's IP address from the TCP connection, and its UDP port. On an inbound connection the
    * port is 0 until it is learnt.
@@ -57,14 +61,14 @@ export interface ContactOptions {
   /** Returns the latest RTT measurement, or null if there is none yet. */
   readonly roundTripMs?: () => number | null;
   /** Datagrams and frames exchanged with the neighbour. */
-  readonly traffic: Traffic;
+  readonly traffic: PeerTrafficCounters;
 }
 
-export interface Contact {
+export interface ReachabilityMonitor {
   /**
    * The current UDP path, or null while the neighbour's port is unknown and nothing can be sent.
    */
-  readonly way: Way | null;
+  readonly way: UnderlayPath | null;
   /** Whether datagrams are getting through in both directions. */
   readonly works: boolean;
   /** A user-facing explanation of why the link is down. */
@@ -88,16 +92,16 @@ export interface Contact {
   doubt?(nowMs: number): void;
   nextTimeout(): Timeout | null;
   handleTimeout(nowMs: number): void;
-  pollAction(): ContactAction | null;
+  pollAction(): ReachabilityAction | null;
 }
 
 /** Interval between checks for silent neighbours while frames are flowing. */
-export const WATCH_MS = 250;
+export const SILENCE_CHECK_MS = 250;
 
 /** Returns a user-facing message that says in which direction UDP datagrams are being lost. */
-export function explainSilence(
+export function describeUdpFailure(
   { ip }: SocketAddress,
-  way: Way | null,
+  way: UnderlayPath | null,
   hearsPeer: boolean,
   peerHears: boolean,
 ): string {

@@ -11,19 +11,19 @@
  * Unlike in Weave Net 2, send errors do not close the connection: a restarting neighbour briefly
  * causes ECONNREFUSED, and a route may briefly be missing. Only a heartbeat timeout closes it.
  */
-import { earliest, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
 import type { Family } from '../../core/ip.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import type { SocketAddress, Way } from '../../core/socket-address.js';
+import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import type { DataCipher, OverlayAttributes } from '../../mesh/overlay.js';
 import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.js';
 import {
-  type Contact,
-  type ContactAction,
-  type ContactOptions,
   ControlTag,
+  type ReachabilityAction,
+  type ReachabilityMonitor,
+  type ReachabilityOptions,
 } from './contact-interface.js';
-import { OriginalHeartbeats } from './legacy/heartbeats.js';
+import { LegacyHeartbeats } from './legacy/heartbeats.js';
 import { PathFailover } from './path-failover.js';
 import { PathMtu } from './pmtu.js';
 
@@ -32,7 +32,7 @@ const HEARTBEAT_TIMEOUT_MS = 60_000;
  * Delay before reporting that a link is not coming up. A working path is established well within
  * this time, even during startup.
  */
-export const DOUBT_MS = 10_000;
+export const LINK_DOWN_REPORT_MS = 10_000;
 /** Interval between fragmentation probes while frames are flowing. */
 const FRAGMENTATION_TEST_INTERVAL_MS = 5 * 60_000;
 /**
@@ -50,7 +50,7 @@ const FRAGMENTED_BYTES = 100;
 export type LinkState = 'prepared' | 'probing' | 'established' | 'failed';
 
 export type LinkAction =
-  | ContactAction
+  | ReachabilityAction
   /** Sends a probe frame filled with zeros. */
   | { readonly type: 'send-test'; readonly frameBytes: number; readonly df: boolean }
   /** Sends a fragmentation probe to a v3 peer, with a marker and without the DF bit. */
@@ -66,12 +66,12 @@ export type LinkAction =
     }
   | { readonly type: 'failed'; readonly code: string; readonly reason: string };
 
-export interface LinkLifecycleOptions extends ContactOptions {
+export interface LinkLifecycleOptions extends ReachabilityOptions {
   /** The connection UID that heartbeats must contain. */
   readonly connectionUid: bigint;
   readonly cipher: DataCipher;
   /** Whether the neighbour is a v3 peer. */
-  readonly isOurs: boolean;
+  readonly isV3Peer: boolean;
   /** Whether the link may use only the TCP connection's remote address. See `OverlayPeering`. */
   readonly isPinned?: boolean;
 }
@@ -80,7 +80,7 @@ export class LinkLifecycle {
   readonly #options: LinkLifecycleOptions;
   readonly #uidHigh: number;
   readonly #uidLow: number;
-  readonly #contact: Contact;
+  readonly #contact: ReachabilityMonitor;
   readonly #pmtu: PathMtu;
   #family: Family;
   #state: LinkState = 'prepared';
@@ -99,11 +99,11 @@ export class LinkLifecycle {
   readonly #actions: LinkAction[] = [];
 
   constructor(options: LinkLifecycleOptions) {
-    const { connectionUid, cipher, remote, isOurs } = options;
+    const { connectionUid, cipher, remote, isV3Peer: isOurs } = options;
     this.#options = options;
     this.#uidHigh = Number(connectionUid >> 32n);
     this.#uidLow = Number(connectionUid & 0xffff_ffffn);
-    this.#contact = isOurs ? new PathFailover(options) : new OriginalHeartbeats(options);
+    this.#contact = isOurs ? new PathFailover(options) : new LegacyHeartbeats(options);
     const { family } = remote;
     this.#family = family;
     this.#pmtu = new PathMtu({ family, overheadBytes: tunnelOverheadBytes(cipher, family) });
@@ -116,7 +116,7 @@ export class LinkLifecycle {
   /**
    * The current UDP path, or null while the neighbour's port is unknown and nothing can be sent.
    */
-  get way(): Way | null {
+  get way(): UnderlayPath | null {
     return this.#contact.way;
   }
 
@@ -160,7 +160,7 @@ export class LinkLifecycle {
   confirm(nowMs: number): void {
     if (this.#state !== 'prepared') return;
     this.#state = 'probing';
-    this.#doubtAtMs = nowMs + DOUBT_MS;
+    this.#doubtAtMs = nowMs + LINK_DOWN_REPORT_MS;
     this.#startDeadline(nowMs);
     this.#probeAckLimit = new TokenBucket(
       { capacity: PROBE_ACK_BURST, refillMs: PROBE_ACK_REFILL_MS },
@@ -267,10 +267,10 @@ export class LinkLifecycle {
 
   nextTimeout(): Timeout | null {
     if (!this.#isLive()) return null;
-    let next = earliest(this.#pmtu.nextTimeout(), this.#contact.nextTimeout());
-    next = earliest(next, timeoutAt(this.#fragmentationTestAtMs, 'fragmentation-test'));
-    next = earliest(next, timeoutAt(this.#doubtAtMs, 'path-in-doubt'));
-    return earliest(next, timeoutAt(this.#failAtMs, 'heartbeat-timeout'));
+    let next = earliestTimeout(this.#pmtu.nextTimeout(), this.#contact.nextTimeout());
+    next = earliestTimeout(next, timeoutAt(this.#fragmentationTestAtMs, 'fragmentation-test'));
+    next = earliestTimeout(next, timeoutAt(this.#doubtAtMs, 'path-in-doubt'));
+    return earliestTimeout(next, timeoutAt(this.#failAtMs, 'heartbeat-timeout'));
   }
 
   handleTimeout(nowMs: number): void {
@@ -303,10 +303,10 @@ export class LinkLifecycle {
     this.#doubtAtMs = null;
     // v3 peers send no periodic heartbeats, so the heartbeat timeout stays armed only for legacy
     // peers.
-    if (this.#options.isOurs) this.#failAtMs = null;
+    if (this.#options.isV3Peer) this.#failAtMs = null;
     this.#downReason = '';
     if (this.#options.isDirect !== true) this.#actions.push({ type: 'established' });
-    if (!this.#options.isOurs) this.#sendFragmentationTest(nowMs);
+    if (!this.#options.isV3Peer) this.#sendFragmentationTest(nowMs);
     this.#pmtu.start(nowMs);
     // The path may have changed during an outage, so verify its MTU.
     this.#pmtu.handlePathChange(nowMs);
@@ -324,7 +324,7 @@ export class LinkLifecycle {
   }
 
   #reportDown(nowMs: number): void {
-    this.#doubtAtMs = nowMs + DOUBT_MS;
+    this.#doubtAtMs = nowMs + LINK_DOWN_REPORT_MS;
     const reason = this.#contact.fault;
     if (reason === this.#downReason) return;
     this.#downReason = reason;
@@ -350,7 +350,7 @@ export class LinkLifecycle {
     this.#framesSent = this.#options.traffic.framesSent;
     this.#stackFragmentationTrusted = false;
     this.#fragmentationTestAtMs = nowMs + FRAGMENTATION_TEST_INTERVAL_MS;
-    const { isOurs } = this.#options;
+    const { isV3Peer: isOurs } = this.#options;
     const frameBytes = Math.min(this.mtu + FRAGMENTED_BYTES, FRAGMENTATION_TEST_FRAME_BYTES);
     this.#actions.push(
       isOurs
@@ -389,7 +389,7 @@ export class LinkLifecycle {
     if (mtu === 0) return;
     // Retest fragmentation, because the kernel may still be fragmenting to the old MTU, which the
     // path now drops.
-    const isNew = this.#options.isOurs || mtu < this.#reportedMtu;
+    const isNew = this.#options.isV3Peer || mtu < this.#reportedMtu;
     if (isNew) this.#sendFragmentationTest(nowMs);
     this.#reportedMtu = mtu;
     // Report a direct link as established only once its MTU is known. Until then, frames keep using

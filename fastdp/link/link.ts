@@ -4,7 +4,7 @@
  * Source: docs/reference/wire-protocol.md 10.4.
  */
 import { strict as assert } from 'node:assert';
-import { earliest, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
 import type { AeadCiphers } from '../../core/crypto/datagram-ciphers.js';
 import { NONCE_BYTES } from '../../core/crypto/nacl-sizes.js';
 import { WeaveError } from '../../core/errors.js';
@@ -12,10 +12,10 @@ import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { SocketAddress } from '../../core/socket-address.js';
 import type { OverlayPeering } from '../../mesh/overlay.js';
-import type { Traffic } from '../counters.js';
+import type { PeerTrafficCounters } from '../counters.js';
 import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';
-import { BoxKeys } from '../keys/box-keys.js';
-import { type Direction, deriveEpochKeys, factoryOf } from '../keys/epoch-keys.js';
+import { SecretboxKeys } from '../keys/box-keys.js';
+import { deriveEpochKeys, getAeadFactory, type KeyDirection } from '../keys/epoch-keys.js';
 import { NaclReplayWindow } from '../keys/replay-window-nacl.js';
 import { DATAGRAM_LAYOUTS } from '../packet/datagram-layout.js';
 import { LinkLifecycle } from './link-lifecycle.js';
@@ -24,8 +24,8 @@ import { RoundTripMeter } from './round-trip-meter.js';
 /** Offset of the datagram's sequence field within a NaCl nonce. */
 export const NONCE_SEQUENCE_OFFSET = 16;
 
-export interface LinkModules extends AeadCiphers {
-  readonly traffic: Traffic;
+export interface LinkDeps extends AeadCiphers {
+  readonly traffic: PeerTrafficCounters;
   /** Lane number. The default, 0, is the primary data plane. */
   readonly lane?: number;
   /**
@@ -40,21 +40,21 @@ export class Link {
   readonly remotePeer: PeerName;
   readonly encrypted: boolean;
   /** Whether frames on this link may have partial checksums, in either direction. */
-  readonly openChecksums: boolean;
+  readonly partialChecksums: boolean;
   /** The NaCl keys, or null if the link does not use NaCl. */
-  readonly boxKeys: BoxKeys | null;
+  readonly boxKeys: SecretboxKeys | null;
   /** The AES-256-GCM or AEGIS-256 keys, or null if the link uses neither cipher. */
   readonly sendKeys: SendKeys | null = null;
   readonly receiveKeys: ReceiveKeys | null = null;
   /** Key derivation parameters for the send and receive directions. */
-  readonly #outward: Direction;
-  readonly #inward: Direction;
+  readonly #outward: KeyDirection;
+  readonly #inward: KeyDirection;
   /** Size of the datagram header. `overheadBytes` also includes the trailer. */
   readonly headerBytes: number;
   readonly overheadBytes: number;
   readonly path: LinkLifecycle;
   readonly meter: RoundTripMeter;
-  readonly traffic: Traffic;
+  readonly traffic: PeerTrafficCounters;
   /**
    * NaCl nonces. Byte 0 identifies the direction, and bytes 16 to 23 hold the datagram's sequence
    * field.
@@ -77,7 +77,7 @@ export class Link {
    * Creates the link and derives its first keys.
    * @throws {WeaveError} `ip-invalid` or `no-lane`.
    */
-  constructor(peering: OverlayPeering, modules: LinkModules) {
+  constructor(peering: OverlayPeering, deps: LinkDeps) {
     const { cipher, sessionKey, outbound } = peering;
     this.connId = peering.connId;
     this.remotePeer = peering.remotePeer;
@@ -89,40 +89,40 @@ export class Link {
       'a session key must be present if and only if the link is encrypted',
     );
     this.encrypted = cipher !== 'none';
-    this.traffic = modules.traffic;
+    this.traffic = deps.traffic;
     this.sendNonce[0] = outbound ? 0x80 : 0;
     this.receiveNonce[0] = outbound ? 0 : 0x80;
     const isLegacyCipher = cipher === 'none' || cipher === 'nacl';
-    const { lane = 0 } = modules;
+    const { lane = 0 } = deps;
     // With NaCl, all lanes would share the session key and reuse nonces. Without encryption, lane
     // ports would be unprotected, because the firewall does not filter them.
     if (lane > 0 && isLegacyCipher)
       throw new WeaveError('no-lane', 'lanes require AEGIS-256 or AES-256-GCM encryption');
     // Only v3 peers support partial checksums. Legacy peers advertise no ciphers, so an AEAD cipher
     // implies support.
-    this.openChecksums = !isLegacyCipher || peering.openChecksums === true;
+    this.partialChecksums = !isLegacyCipher || peering.partialChecksums === true;
     this.path = new LinkLifecycle({
       connectionUid: peering.connectionUid,
       cipher,
       remote: addressOf(peering.remoteIp, peering.remotePort ?? 0),
       source: peering.localIp === '' ? null : addressOf(peering.localIp, 0),
-      isOurs: this.openChecksums,
+      isV3Peer: this.partialChecksums,
       isPinned: peering.isPinned === true,
       isDirect: peering.isDirect === true,
       isOptional: lane > 0,
-      others: modules.others ?? [],
+      others: deps.others ?? [],
       isLeader: outbound,
-      traffic: modules.traffic,
+      traffic: deps.traffic,
       roundTripMs: () => this.meter.status()?.roundTripMs ?? null,
     });
-    this.meter = new RoundTripMeter(this.openChecksums);
+    this.meter = new RoundTripMeter(this.partialChecksums);
     const { connectionUid, localPeer, remotePeer } = peering;
     this.#outward = { cipher, lane, connectionUid, sender: localPeer, receiver: remotePeer };
     this.#inward = { cipher, lane, connectionUid, sender: remotePeer, receiver: localPeer };
     const key = sessionKey ?? new Uint8Array(0);
-    this.boxKeys = cipher === 'nacl' ? new BoxKeys(key) : null;
+    this.boxKeys = cipher === 'nacl' ? new SecretboxKeys(key) : null;
     if (isLegacyCipher) return;
-    const aead = factoryOf(modules, cipher);
+    const aead = getAeadFactory(deps, cipher);
     this.sendKeys = new SendKeys(deriveEpochKeys(this.#outward, 1, key), aead);
     this.receiveKeys = new ReceiveKeys(deriveEpochKeys(this.#inward, 1, key), aead);
   }
@@ -161,7 +161,7 @@ export class Link {
   }
 
   nextTimeout(): Timeout | null {
-    return earliest(this.path.nextTimeout(), this.meter.nextTimeout());
+    return earliestTimeout(this.path.nextTimeout(), this.meter.nextTimeout());
   }
 
   /** Wipes the keys. The link can neither send nor receive afterwards. */

@@ -14,15 +14,15 @@
  */
 import type { Timeout } from '../../core/clock.js';
 import { type Endpoint, ipBytes, ipFromBytes } from '../../core/ip.js';
-import type { SocketAddress, Way } from '../../core/socket-address.js';
+import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import {
-  type Contact,
-  type ContactAction,
-  ContactFrame,
-  type ContactOptions,
   ControlTag,
-  explainSilence,
-  WATCH_MS,
+  describeUdpFailure,
+  type ReachabilityAction,
+  ReachabilityFrame,
+  type ReachabilityMonitor,
+  type ReachabilityOptions,
+  SILENCE_CHECK_MS,
 } from './contact-interface.js';
 
 /**
@@ -72,10 +72,10 @@ const KEEP_MS = 3_000;
 const PORT_MS = 1_000;
 const SAME_PORT_MS = 10_000;
 
-export class PathFailover implements Contact {
-  readonly #options: ContactOptions;
+export class PathFailover implements ReachabilityMonitor {
+  readonly #options: ReachabilityOptions;
   readonly #candidates: readonly SocketAddress[];
-  #path: Way | null = null;
+  #path: UnderlayPath | null = null;
   #works = false;
   /** When the next probe is due, or null before `start`. */
   #probeAtMs: number | null = null;
@@ -126,9 +126,9 @@ export class PathFailover implements Contact {
   #otherPort = 0;
   #portProbeAtMs = 0;
   /** Pending actions. BOUNDED, because the caller drains them after every input. */
-  readonly #actions: ContactAction[] = [];
+  readonly #actions: ReachabilityAction[] = [];
 
-  constructor(options: ContactOptions) {
+  constructor(options: ReachabilityOptions) {
     const { remote, others = [] } = options;
     this.#options = options;
     const known = remote.port === 0 ? [] : [remote];
@@ -136,7 +136,7 @@ export class PathFailover implements Contact {
     if (remote.port !== 0) this.#path = this.#pathTo(remote);
   }
 
-  get way(): Way | null {
+  get way(): UnderlayPath | null {
     return this.#path;
   }
 
@@ -145,7 +145,7 @@ export class PathFailover implements Contact {
   }
 
   get fault(): string {
-    return explainSilence(
+    return describeUdpFailure(
       this.#options.remote,
       this.#path,
       this.#reportedAddress !== null,
@@ -158,14 +158,14 @@ export class PathFailover implements Contact {
   }
 
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void {
-    if (frameBytes === ContactFrame.answer) {
+    if (frameBytes === ReachabilityFrame.answer) {
       this.#isFirstProbePending = false;
       this.#handleAnswer(from, nowMs);
       return;
     }
     this.#reportAddress(from);
-    if (frameBytes === ContactFrame.question) {
-      this.#send(ContactFrame.answer, from);
+    if (frameBytes === ReachabilityFrame.question) {
+      this.#send(ReachabilityFrame.answer, from);
       if (this.#path !== null) return;
       this.#path = this.#pathTo(from);
       this.#probeCandidates(nowMs);
@@ -183,7 +183,7 @@ export class PathFailover implements Contact {
     // Some NATs permanently use several ports, so probe the same port less often.
     this.#portProbeAtMs = nowMs + (from.port === this.#otherPort ? SAME_PORT_MS : PORT_MS);
     this.#otherPort = from.port;
-    this.#send(ContactFrame.question, from);
+    this.#send(ReachabilityFrame.question, from);
   }
 
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void {
@@ -195,7 +195,7 @@ export class PathFailover implements Contact {
       this.#wantedMs = nowMs;
       this.#isWanted = true;
       for (let i = 0; i < PROBES_PER_RETRY; i++)
-        this.#send(ContactFrame.question, this.#path.remote);
+        this.#send(ReachabilityFrame.question, this.#path.remote);
       // The neighbour will receive these probes, so only this end can detect a failure in the
       // return direction.
       this.doubt(nowMs);
@@ -241,12 +241,12 @@ export class PathFailover implements Contact {
     if (!this.#works) this.#probeCandidates(nowMs);
     else if (!this.#hears(nowMs)) this.#retryProbe(nowMs);
     else if (isMute) {
-      this.#send(ContactFrame.question, (this.#path as Way).remote);
+      this.#send(ReachabilityFrame.question, (this.#path as UnderlayPath).remote);
       this.#probeAtMs = nowMs + this.#keepaliveMs;
     }
   }
 
-  pollAction(): ContactAction | null {
+  pollAction(): ReachabilityAction | null {
     return this.#actions.shift() ?? null;
   }
 
@@ -278,7 +278,7 @@ export class PathFailover implements Contact {
       this.#probeSilentPeer(nowMs);
       return;
     }
-    this.#send(ContactFrame.question, (this.#path as Way).remote);
+    this.#send(ReachabilityFrame.question, (this.#path as UnderlayPath).remote);
     this.#probeAtMs = nowMs + IDLE_REPEAT_MS;
   }
 
@@ -293,10 +293,10 @@ export class PathFailover implements Contact {
       return;
     }
     const isFirst = this.#retries === 0;
-    this.#probeAtMs = nowMs + (isFirst ? Math.max(WATCH_MS, timeoutMs / 2) : REPEAT_MS);
-    const { remote } = this.#path as Way;
+    this.#probeAtMs = nowMs + (isFirst ? Math.max(SILENCE_CHECK_MS, timeoutMs / 2) : REPEAT_MS);
+    const { remote } = this.#path as UnderlayPath;
     for (let i = 0; i < (isFirst ? 1 : PROBES_PER_RETRY); i++)
-      this.#send(ContactFrame.question, remote);
+      this.#send(ReachabilityFrame.question, remote);
     this.#retries += 1;
     if (isFirst) this.#isFirstProbePending = true;
     else if (this.#retries === 2) this.#reportSilence();
@@ -329,7 +329,7 @@ export class PathFailover implements Contact {
     const isAlone = this.#options.isDirect !== true && this.#rounds < PRIMARY_ONLY_ROUNDS;
     const remotes = new Set(this.#path === null ? [] : [this.#path.remote]);
     if (!isAlone) for (const candidate of this.#candidates) remotes.add(candidate);
-    for (const remote of remotes) this.#send(ContactFrame.question, remote);
+    for (const remote of remotes) this.#send(ReachabilityFrame.question, remote);
     const restMs = this.#options.isOptional === true ? MAX_OPTIONAL_ROUND_MS : MAX_ROUND_MS;
     const roundMs = this.#rounds < ROUNDS_BEFORE_BACKOFF ? ROUND_MS : restMs;
     this.#probeAtMs = nowMs + (FIRST_WAITS_MS[this.#rounds] ?? roundMs);
@@ -357,7 +357,7 @@ export class PathFailover implements Contact {
     this.#keepUntilMs = nowMs + KEEP_MS;
     // The probe for this port succeeded, so allow a new probe soon in case the port changes again.
     this.#portProbeAtMs = Math.min(this.#portProbeAtMs, nowMs + PORT_MS);
-    this.#send(ContactFrame.heartbeat, from);
+    this.#send(ReachabilityFrame.heartbeat, from);
   }
 
   #use(remote: SocketAddress, nowMs: number): void {
@@ -377,11 +377,11 @@ export class PathFailover implements Contact {
     this.#actions.push({ type: 'control', subTag: ControlTag.seen, data: seenData(from) });
   }
 
-  #send(frameBytes: ContactFrame, remote: SocketAddress): void {
+  #send(frameBytes: ReachabilityFrame, remote: SocketAddress): void {
     this.#actions.push({ type: 'send-contact', frameBytes, way: this.#pathTo(remote) });
   }
 
-  #pathTo(remote: SocketAddress): Way {
+  #pathTo(remote: SocketAddress): UnderlayPath {
     if (this.#path?.remote.equals(remote) === true) return this.#path;
     const { source } = this.#options;
     return { remote, source: source?.family === remote.family ? source : null };

@@ -5,12 +5,12 @@ import { FIRST_PROBE_FRAME_BYTES } from '../packet/datagram-layout.js';
 /** The overlay MTU before discovery completes, which allows frames of any size. */
 export const UNKNOWN_MTU = 65535;
 /** The minimum IPv4 MTU (RFC 791), which is the lower bound of the search. */
-export const LEAST_MTU = 68;
+export const MIN_IPV4_MTU = 68;
 /**
  * The minimum IPv6 MTU (RFC 8200). Over IPv6, the lower bound of the search is this minus the
  * tunnel overhead.
  */
-export const LEAST_IPV6_UNDERLAY = 1280;
+export const MIN_IPV6_UNDERLAY_MTU = 1280;
 export const PROBE_MTU = FIRST_PROBE_FRAME_BYTES - ETHERNET_HEADER_BYTES;
 /** Base probe timeouts. Twice the measured acknowledgement delay is added to each timeout. */
 export const PROBE_WAIT_MS = 400;
@@ -18,25 +18,25 @@ export const VERIFY_WAITS_MS = [200, 300];
 /** Timeouts for successive rounds of a sweep in which no probe has been acknowledged. */
 export const SWEEP_WAITS_MS = [250, 400, 650];
 /** How long to wait for reordered acknowledgements after the best size so far is acknowledged. */
-export const SETTLE_MS = 100;
+export const SWEEP_SETTLE_MS = 100;
 /**
  * Number of larger probes that must be lost, over at least two rounds, before a smaller MTU is
  * accepted. With one-third packet loss, this happens by chance about once a day.
  */
-export const ENOUGH_LOST = 10;
-export const MAX_ROUNDS = 12;
+export const LOST_PROBE_THRESHOLD = 10;
+export const MAX_SWEEP_ROUNDS = 12;
 export const VERIFY_INTERVAL_MS = 1_000;
 export const RAISE_INTERVAL_MS = 5 * 60_000;
 /** Delay between an MTU decrease and the first attempt to raise the MTU again. */
-export const REPAIRED_MS = 10_000;
+export const FIRST_RAISE_DELAY_MS = 10_000;
 /**
  * Retry delay after a sweep with no acknowledgements, which means that the path is down or slow.
  */
 export const SILENT_RETRY_MS = 5_000;
 /** How long a late acknowledgement from a sweep can still raise the MTU. */
-export const LATE_ANSWER_MS = 10_000;
+export const LATE_ACK_WINDOW_MS = 10_000;
 /** Upper limit on the measured acknowledgement delay. */
-export const MAX_ANSWER_MS = 2_000;
+export const MAX_ACK_DELAY_MS = 2_000;
 /** The underlay MTU to assume after EMSGSIZE if the kernel does not report a path MTU. */
 export const COMMON_UNDERLAY_MTU = 1500;
 
@@ -55,7 +55,7 @@ const BETWEEN = 8;
  * Returns the common overlay MTUs strictly between `above` and `below`, in descending order (at
  * most 23).
  */
-export function commonSizes(above: number, below: number, overheadBytes: number): number[] {
+export function commonMtusBetween(above: number, below: number, overheadBytes: number): number[] {
   const mtus = UNDERLAY_MTUS.map((underlay) => underlay - overheadBytes);
   return mtus.filter((mtu) => mtu > above && mtu < below);
 }

@@ -3,7 +3,7 @@
  * in order, so an acknowledgement for one size means that the larger probes in that round were
  * lost. Further rounds determine whether they were too large or lost by chance.
  */
-import { ENOUGH_LOST } from './pmtu-plan.js';
+import { LOST_PROBE_THRESHOLD } from './pmtu-plan.js';
 
 export class PmtuSweep {
   /**
@@ -35,7 +35,7 @@ export class PmtuSweep {
   get isCertain(): boolean {
     const rounds = this.#answers.get(this.#best) ?? 0;
     const lost = this.#lostBefore + rounds * this.#sizes.indexOf(this.#best);
-    return rounds >= 2 && lost >= ENOUGH_LOST;
+    return rounds >= 2 && lost >= LOST_PROBE_THRESHOLD;
   }
 
   /** The smallest size that is assumed not to fit. */

@@ -27,18 +27,18 @@ import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../core/limits.js'
 import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.js';
 import {
   COMMON_UNDERLAY_MTU,
-  commonSizes,
-  LATE_ANSWER_MS,
-  LEAST_IPV6_UNDERLAY,
-  LEAST_MTU,
-  MAX_ANSWER_MS,
-  MAX_ROUNDS,
+  commonMtusBetween,
+  FIRST_RAISE_DELAY_MS,
+  LATE_ACK_WINDOW_MS,
+  MAX_ACK_DELAY_MS,
+  MAX_SWEEP_ROUNDS,
+  MIN_IPV4_MTU,
+  MIN_IPV6_UNDERLAY_MTU,
   PROBE_MTU,
   PROBE_WAIT_MS,
   RAISE_INTERVAL_MS,
-  REPAIRED_MS,
-  SETTLE_MS,
   SILENT_RETRY_MS,
+  SWEEP_SETTLE_MS,
   SWEEP_WAITS_MS,
   sizesBetween,
   UNKNOWN_MTU,
@@ -129,7 +129,7 @@ export class PathMtu {
   #setSizes({ family, overheadBytes }: PathMtuOptions): void {
     this.#overheadBytes = overheadBytes;
     this.#outerHeaderBytes = OUTER_HEADER_BYTES[family];
-    this.#leastMtu = family === 4 ? LEAST_MTU : LEAST_IPV6_UNDERLAY - overheadBytes;
+    this.#leastMtu = family === 4 ? MIN_IPV4_MTU : MIN_IPV6_UNDERLAY_MTU - overheadBytes;
   }
 
   /** Verifies the MTU because another component suspects that large packets are being lost. */
@@ -150,7 +150,7 @@ export class PathMtu {
       // The kernel's value is usually right, so use it while verifying it. The decrease may be
       // temporary, so try to raise the MTU again soon.
       this.#use(mtu);
-      this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + REPAIRED_MS);
+      this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + FIRST_RAISE_DELAY_MS);
       this.#beginVerify(nowMs);
     } else if (this.#state === 'probe') {
       if (mtu > this.#mtu) this.#beginRaise(mtu, nowMs);
@@ -180,10 +180,10 @@ export class PathMtu {
           return;
         }
         if (this.#sweep.isComplete) this.#endSweep(nowMs);
-        else this.#deadlineMs = nowMs + SETTLE_MS;
+        else this.#deadlineMs = nowMs + SWEEP_SETTLE_MS;
         return;
       case 'verified':
-        if (nowMs > this.#sinceMs + LATE_ANSWER_MS) return;
+        if (nowMs > this.#sinceMs + LATE_ACK_WINDOW_MS) return;
         if (this.#sweep.has(mtu)) this.#recordAckDelay(nowMs);
         if (isInUse) this.#settle(this.#mtu, nowMs);
         else this.#handleLate(mtu, nowMs);
@@ -217,7 +217,7 @@ export class PathMtu {
         return;
       case 'sweep': {
         const { best, isCertain } = this.#sweep;
-        const limit = best === 0 ? SWEEP_WAITS_MS.length : MAX_ROUNDS;
+        const limit = best === 0 ? SWEEP_WAITS_MS.length : MAX_SWEEP_ROUNDS;
         if (isCertain || this.#sent >= limit) this.#endSweep(nowMs);
         else this.#sendRound(nowMs);
       }
@@ -273,7 +273,7 @@ export class PathMtu {
    */
   #beginSweep(lost: number, nowMs: number): void {
     const top = Math.min(this.#mtu, PROBE_MTU);
-    const smaller = commonSizes(this.#leastMtu, top, this.#overheadBytes);
+    const smaller = commonMtusBetween(this.#leastMtu, top, this.#overheadBytes);
     const sizes = top === this.#leastMtu ? [top] : [top, ...smaller, this.#leastMtu];
     this.#sweep.begin(sizes, top + 1, lost);
     this.#enter('sweep', nowMs);
@@ -282,14 +282,15 @@ export class PathMtu {
 
   /** Starts a sweep upwards after the kernel has reported a larger path MTU. */
   #beginRaise(mtu: number, nowMs: number): void {
-    const between = commonSizes(this.#mtu, mtu, this.#overheadBytes);
+    const between = commonMtusBetween(this.#mtu, mtu, this.#overheadBytes);
     this.#sweep.begin([mtu, ...between, this.#mtu], mtu + 1, 0);
     this.#enter('sweep', nowMs);
     this.#sendRound(nowMs);
   }
 
   #sendRound(nowMs: number): void {
-    const waitMs = this.#sweep.best === 0 ? (SWEEP_WAITS_MS[this.#sent] as number) : SETTLE_MS;
+    const waitMs =
+      this.#sweep.best === 0 ? (SWEEP_WAITS_MS[this.#sent] as number) : SWEEP_SETTLE_MS;
     this.#queueProbes(this.#sweep.beginRound(), waitMs, nowMs);
   }
 
@@ -346,7 +347,7 @@ export class PathMtu {
    * temporarily lengthens the timeouts.
    */
   #recordAckDelay(nowMs: number): void {
-    const answerMs = Math.min(nowMs - this.#sinceMs, MAX_ANSWER_MS);
+    const answerMs = Math.min(nowMs - this.#sinceMs, MAX_ACK_DELAY_MS);
     this.#ackDelayMs = Math.max(answerMs, this.#ackDelayMs / 2);
   }
 

@@ -7,14 +7,14 @@
  *   probe and reply: control frame · 14 MARK (4) · 18 number (4) · zero padding to equal length
  */
 
-import { earliest, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import { readU32 } from '../packet/datagram-layout.js';
-import type { RoundTrip } from '../status.js';
+import type { RoundTripStats } from '../status.js';
 import {
-  FIRST_GROUP_NUMBER,
-  GROUP_FRAME_BYTES,
-  GROUP_PROBES,
+  FIRST_GSO_PROBE_NUMBER,
+  GSO_PROBE_BYTES,
+  GSO_PROBE_COUNT,
   UdpSegmentTest,
 } from './udp-segment-test.js';
 
@@ -32,7 +32,7 @@ const FIRST_WAITS_MS = [100, 400];
 /** Time after which an unanswered probe counts as lost. A late reply reverses this. */
 const LOST_MS = 1_500;
 /** How long a late reply is still accepted. Queues on slow links can delay packets by seconds. */
-export const LATE_MS = 5_000;
+export const PROBE_REPLY_TIMEOUT_MS = 5_000;
 /** Number of probes in the statistics window, which is five minutes at the fastest probe rate. */
 const WINDOW = 150;
 /**
@@ -61,13 +61,13 @@ const TEST_MTUS = 64;
  * because each probe wakes both hosts.
  */
 export const PROBE_INTERVAL_MS = 2_000;
-export const PROBE_SHARE_MS = 400;
+export const PROBE_INTERVAL_PER_LINK_MS = 400;
 export const MAX_PROBE_INTERVAL_MS = 30_000;
 /** Probe interval for an idle link. */
 export const IDLE_PROBE_INTERVAL_MS = 5 * 60_000;
 
 /** A probe or reply that the data plane should send to the neighbour immediately. */
-export interface MeterFrame {
+export interface LatencyProbeFrame {
   readonly frameBytes: number;
   /** The marker and probe number, which occupy bytes 14 to 21 of the frame. */
   readonly mark: number;
@@ -109,7 +109,7 @@ export class RoundTripMeter {
    * Frames to send, drained after every input. BOUNDED by ANSWER_BURST and the number of `ping`
    * calls.
    */
-  readonly #frames: MeterFrame[] = [];
+  readonly #frames: LatencyProbeFrame[] = [];
   readonly #pongs: Pong[] = [];
   readonly #answers = new TokenBucket({ capacity: ANSWER_BURST, refillMs: ANSWER_REFILL_MS }, 0);
   #probeAtMs: number | null = null;
@@ -128,7 +128,7 @@ export class RoundTripMeter {
   }
 
   /** Whether UDP GSO batches are being lost while individual datagrams arrive. */
-  get losesGroups(): boolean {
+  get losesGsoBatches(): boolean {
     return this.#gsoTest.isBroken;
   }
 
@@ -178,7 +178,10 @@ export class RoundTripMeter {
   nextTimeout(): Timeout | null {
     const [probeAtMs, groupAtMs] = [this.#probeAtMs, this.#gsoTest.nextTimeoutMs()];
     const probe = probeAtMs === null ? null : { atMs: probeAtMs, reason: 'round-trip' };
-    return earliest(probe, groupAtMs === null ? null : { atMs: groupAtMs, reason: 'group-test' });
+    return earliestTimeout(
+      probe,
+      groupAtMs === null ? null : { atMs: groupAtMs, reason: 'group-test' },
+    );
   }
 
   /** Returns true if a periodic probe is due by `untilMs`. */
@@ -206,7 +209,7 @@ export class RoundTripMeter {
     this.#send(this.#isV3Peer ? MIN_PROBE_BYTES : testBytes, null, preciseMs);
   }
 
-  pollFrame(): MeterFrame | null {
+  pollFrame(): LatencyProbeFrame | null {
     return this.#frames.shift() ?? null;
   }
 
@@ -215,7 +218,7 @@ export class RoundTripMeter {
   }
 
   /** Returns the RTT and loss statistics, or null if there are no results yet. */
-  status(): RoundTrip | null {
+  status(): RoundTripStats | null {
     if (this.#window.length === 0) return null;
     const recent = this.#window
       .slice(-RECENT)
@@ -250,15 +253,15 @@ export class RoundTripMeter {
     const probes = this.#gsoTest.handleTimeout(nowMs);
     if (probes === null) return;
     const { firstNumber, isGrouped } = probes;
-    const count = isGrouped ? GROUP_PROBES : 1;
-    for (let i = 0; i < GROUP_PROBES; i += count) {
+    const count = isGrouped ? GSO_PROBE_COUNT : 1;
+    for (let i = 0; i < GSO_PROBE_COUNT; i += count) {
       const number = firstNumber + i;
-      this.#frames.push({ frameBytes: GROUP_FRAME_BYTES, mark: PROBE_MARK, number, count });
+      this.#frames.push({ frameBytes: GSO_PROBE_BYTES, mark: PROBE_MARK, number, count });
     }
   }
 
   #handleAnswer(key: number, preciseMs: number): void {
-    if (key >= FIRST_GROUP_NUMBER) this.#gsoTest.handleAnswer(key);
+    if (key >= FIRST_GSO_PROBE_NUMBER) this.#gsoTest.handleAnswer(key);
     const probe = this.#pending.get(key);
     if (probe === undefined) return;
     this.#pending.delete(key);
@@ -276,7 +279,7 @@ export class RoundTripMeter {
     for (const [key, probe] of this.#pending) {
       const ageMs = preciseMs - probe.sentMs;
       if (ageMs > LOST_MS && probe.token === null) probe.result ??= this.#recordResult(probe, null);
-      if (ageMs <= LATE_MS) continue;
+      if (ageMs <= PROBE_REPLY_TIMEOUT_MS) continue;
       this.#pending.delete(key);
       if (probe.token !== null) continue;
       this.#totalProbes += 1;

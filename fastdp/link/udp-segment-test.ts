@@ -13,15 +13,15 @@
  */
 
 /** Number of equal-sized probes in a test batch. */
-export const GROUP_PROBES = 8;
+export const GSO_PROBE_COUNT = 8;
 /** Size of each probe, small enough to fit any common path MTU. */
-export const GROUP_FRAME_BYTES = 1000;
+export const GSO_PROBE_BYTES = 1000;
 /**
  * First probe number of the UDP GSO test. Latency probes are numbered from 1, so the two do not
  * collide.
  */
-export const FIRST_GROUP_NUMBER = 0x8000_0000;
-const ALL = 2 ** GROUP_PROBES - 1;
+export const FIRST_GSO_PROBE_NUMBER = 0x8000_0000;
+const ALL = 2 ** GSO_PROBE_COUNT - 1;
 /**
  * Number of rounds that must lose the same position in the batch before UDP GSO is considered
  * broken. With 10% packet loss, this happens by chance about once a century.
@@ -31,7 +31,7 @@ const ANSWER_MS = 500;
 const TRUST_MS = 10 * 60_000;
 const RETRY_MS = 10_000;
 
-export interface GroupProbes {
+export interface GsoProbeBatch {
   readonly firstNumber: number;
   /** Whether to send the probes as one UDP GSO batch. */
   readonly isGrouped: boolean;
@@ -40,7 +40,7 @@ export interface GroupProbes {
 export class UdpSegmentTest {
   #state: 'idle' | 'grouped' | 'singly' | 'broken' = 'idle';
   #isWanted = false;
-  #firstNumber = FIRST_GROUP_NUMBER;
+  #firstNumber = FIRST_GSO_PROBE_NUMBER;
   /** Bitmask of the probes that were answered in the current round. */
   #answers = 0;
   #faults = 0;
@@ -60,7 +60,7 @@ export class UdpSegmentTest {
 
   handleAnswer(number: number): void {
     const index = number - this.#firstNumber;
-    if (index < 0 || index >= GROUP_PROBES) return;
+    if (index < 0 || index >= GSO_PROBE_COUNT) return;
     this.#answers |= 1 << index;
     if (this.#answers === ALL && this.#isWaiting) this.#atMs = 0;
   }
@@ -74,7 +74,7 @@ export class UdpSegmentTest {
   }
 
   /** Advances the test. Returns the probes to send now, or null if there are none. */
-  handleTimeout(nowMs: number): GroupProbes | null {
+  handleTimeout(nowMs: number): GsoProbeBatch | null {
     if (nowMs < this.#atMs || this.#state === 'broken') return null;
     const isComplete = this.#answers === ALL;
     if (this.#state === 'idle') {
@@ -99,12 +99,12 @@ export class UdpSegmentTest {
     return this.#state === 'grouped' || this.#state === 'singly';
   }
 
-  #send(state: 'grouped' | 'singly', nowMs: number): GroupProbes {
+  #send(state: 'grouped' | 'singly', nowMs: number): GsoProbeBatch {
     this.#state = state;
     this.#atMs = nowMs + ANSWER_MS;
     this.#answers = 0;
-    const next = this.#firstNumber + GROUP_PROBES;
-    this.#firstNumber = next + GROUP_PROBES < 2 ** 32 ? next : FIRST_GROUP_NUMBER;
+    const next = this.#firstNumber + GSO_PROBE_COUNT;
+    this.#firstNumber = next + GSO_PROBE_COUNT < 2 ** 32 ? next : FIRST_GSO_PROBE_NUMBER;
     return { firstNumber: this.#firstNumber, isGrouped: state === 'grouped' };
   }
 

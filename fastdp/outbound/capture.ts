@@ -26,7 +26,7 @@ export function captureFrame(
   if (frameBytes < ETHERNET_HEADER_BYTES) return DropReason.frameTooShort;
   if (frameBytes > MAX_FRAME_BYTES) return DropReason.frameTooLong;
   parseFrame(frame, buffer, offset, frameBytes);
-  frame.mayBeOpen = true;
+  frame.mayBePartial = true;
   if (!macs.learnLocal(frame.sourceMac, nowMs)) return DropReason.macReflected;
   if (frame.destinationMac === SPANNING_TREE_MAC) return DropReason.spanningTree;
   // The peer would mistake a frame with all-zero addresses for a control frame.

@@ -4,11 +4,11 @@
  * lookup.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { RUN_MS } from '../mac-table.js';
+import { FLOW_CACHE_TTL_MS } from '../mac-table.js';
 import { ViewCache } from '../packet/checksum.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 
-export class CapturedFlowRun {
+export class OutboundFlowCache {
   readonly #views = new ViewCache();
   #active = false;
   /** The cached flow's MAC addresses as three 32-bit words, followed by its EtherType. */
@@ -29,7 +29,7 @@ export class CapturedFlowRun {
     this.#word2 = view.getInt32(offset + 8);
     this.#type = view.getUint16(offset + 12);
     this.#active = true;
-    this.#untilMs = nowMs + RUN_MS;
+    this.#untilMs = nowMs + FLOW_CACHE_TTL_MS;
     this.#changes = changes;
   }
 

@@ -15,7 +15,7 @@
  * Unicast requests are ordinary frames, so legacy peers forward them too.
  */
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
-import { type IpKey, type Resolution, readResolution } from '../packet/arp-ndp.js';
+import { type AddressResolutionMessage, type IpKey, parseArpOrNdp } from '../packet/arp-ndp.js';
 import { writeU48 } from '../packet/datagram-layout.js';
 import type { Frame } from '../packet/frame.js';
 
@@ -23,7 +23,7 @@ import type { Frame } from '../packet/frame.js';
  * How long to wait for a reply before flooding. This exceeds most RTTs and is well below the
  * one-second ARP retry interval.
  */
-export const PATIENCE_MS = 100;
+export const ARP_REPLY_TIMEOUT_MS = 100;
 /**
  * A request that is repeated within this time is assumed to have gone unanswered, and is flooded.
  */
@@ -32,7 +32,7 @@ const REPEATED_MS = 5_000;
  * Interval at which one request from each workload is flooded anyway. This refreshes the sender's
  * entry in remote MAC tables, which expires after ten minutes.
  */
-export const TOLD_MS = 4 * 60_000;
+export const ARP_REFLOOD_INTERVAL_MS = 4 * 60_000;
 /** Maximum number of cached addresses. Beyond this, the oldest entry is evicted. */
 const MAX_ADDRESSES = 16_384;
 const MAX_WAITING = 256;
@@ -68,7 +68,7 @@ export class DirectedArp {
    * ignored.
    */
   noteRemote(frame: Frame): void {
-    const message = readResolution(frame);
+    const message = parseArpOrNdp(frame);
     if (message === null || message.ip === null) return;
     const { ip, mac } = message;
     this.#waiting.delete(ip);
@@ -82,7 +82,7 @@ export class DirectedArp {
    * the frame must be flooded.
    */
   ownerFor(frame: Frame, nowMs: number): number | null {
-    const message = readResolution(frame);
+    const message = parseArpOrNdp(frame);
     if (message === null || message.ip === null) return null;
     this.#owners.delete(message.ip);
     if (!this.#wasFloodedRecently(message, nowMs) || message.target === null) return null;
@@ -96,7 +96,7 @@ export class DirectedArp {
     this.#waiting.set(target, {
       mac: owner.mac,
       frame: frame.buffer.slice(frame.offset, frame.offset + frame.bytes),
-      untilMs: nowMs + PATIENCE_MS,
+      untilMs: nowMs + ARP_REPLY_TIMEOUT_MS,
     });
     return owner.mac;
   }
@@ -134,9 +134,10 @@ export class DirectedArp {
    * Returns true if the sender was flooded recently. Otherwise records that this message will be
    * flooded.
    */
-  #wasFloodedRecently({ ip, mac, target }: Resolution, nowMs: number): boolean {
+  #wasFloodedRecently({ ip, mac, target }: AddressResolutionMessage, nowMs: number): boolean {
     const flooded = this.#lastFlooded.get(ip as IpKey);
-    if (target !== null && flooded?.mac === mac && nowMs - flooded.atMs < TOLD_MS) return true;
+    if (target !== null && flooded?.mac === mac && nowMs - flooded.atMs < ARP_REFLOOD_INTERVAL_MS)
+      return true;
     remember(this.#lastFlooded, ip as IpKey, { mac, atMs: nowMs });
     return false;
   }
@@ -152,4 +153,4 @@ function remember<T>(map: Map<IpKey, T>, ip: IpKey, value: T): void {
 }
 
 /** Maximum size of an ARP or NDP frame. Larger frames are not inspected. */
-export const MAX_QUESTION_BYTES = ETHERNET_HEADER_BYTES + 128;
+export const MAX_ARP_FRAME_BYTES = ETHERNET_HEADER_BYTES + 128;

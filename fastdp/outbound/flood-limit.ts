@@ -9,18 +9,18 @@ import { TokenBucket } from '../../core/rate-limit.js';
 const BUCKETS = 61;
 
 /** Maximum number of unknown unicast frames per second from one source. */
-export const UNKNOWN_FRAMES = 10_000;
+export const UNKNOWN_UNICAST_PER_SECOND = 10_000;
 
 /**
  * Maximum number of multicast copies per second from one source to hosts that have not joined the
  * group.
  */
-export const UNASKED_COPIES = 200_000;
+export const UNSUBSCRIBED_COPIES_PER_SECOND = 200_000;
 /**
  * Maximum number of copies charged per frame, so that 10,000 frames per second still pass in a
  * large mesh.
  */
-export const COUNTED_COPIES = 20;
+export const MAX_CHARGED_COPIES_PER_FRAME = 20;
 
 export class FloodLimit {
   readonly #perSecond: number;

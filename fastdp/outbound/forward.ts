@@ -17,34 +17,34 @@ import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { ActivePeers } from '../active-peers.js';
-import type { Counters } from '../counters.js';
+import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import type { MacLookup } from '../mac-table.js';
 import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
-import { type AnswerSink, buildTooBig, MAX_TOO_BIG_FRAME_BYTES } from '../packet/icmp.js';
-import type { LargeFrame } from '../packet/large-frame.js';
-import { OpenChecksum } from '../packet/open-checksum.js';
+import type { GsoFrame } from '../packet/gso-frame.js';
+import { buildIcmpTooBig, type IcmpErrorSink, MAX_TOO_BIG_FRAME_BYTES } from '../packet/icmp.js';
+import { PartialChecksum } from '../packet/partial-checksum.js';
 import { isSealedFrame, SEALED_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
 import type { Routes } from '../routes.js';
 import { clampMss } from './clamp-mss.js';
-import { type DirectedArp, MAX_QUESTION_BYTES } from './directed-arp.js';
-import { FloodLimit, UNKNOWN_FRAMES } from './flood-limit.js';
-import { Fit, type FragmentSink, fitFrame, fragmentFrame } from './fragment.js';
+import { type DirectedArp, MAX_ARP_FRAME_BYTES } from './directed-arp.js';
+import { FloodLimit, UNKNOWN_UNICAST_PER_SECOND } from './flood-limit.js';
+import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
 import type { MulticastLinks } from './multicast-links.js';
-import type { Sealer } from './seal.js';
+import type { DatagramSealer } from './seal.js';
 import type { PeerSealer } from './seal-for-peer.js';
 import { SendTarget } from './send-target.js';
 
 /** The result of a MAC table lookup for an unknown address. */
 const UNKNOWN_PEER = -1;
 
-export interface ForwardModules {
+export interface ForwardDeps {
   readonly routes: Routes;
   readonly macs: MacLookup;
-  readonly sealer: Sealer;
-  readonly counters: Counters;
+  readonly sealer: DatagramSealer;
+  readonly counters: DataPlaneCounters;
   readonly active: ActivePeers;
   readonly peerSealer: PeerSealer;
   /** Converts ARP and NDP requests to unicast. If this is null, all requests are flooded. */
@@ -56,14 +56,14 @@ export class FrameForwarding implements FragmentSink {
   readonly #localPeer: PeerName;
   readonly #routes: Routes;
   readonly #macs: MacLookup;
-  readonly #sealer: Sealer;
-  readonly #counters: Counters;
+  readonly #sealer: DatagramSealer;
+  readonly #counters: DataPlaneCounters;
   readonly #active: ActivePeers;
   readonly #peerSealer: PeerSealer;
   readonly #arp: DirectedArp | null;
   readonly #groups: MulticastLinks;
-  readonly #partialChecksum = new OpenChecksum();
-  readonly #floods = new FloodLimit(UNKNOWN_FRAMES);
+  readonly #partialChecksum = new PartialChecksum();
+  readonly #floods = new FloodLimit(UNKNOWN_UNICAST_PER_SECOND);
   readonly #icmpBuffer = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
   /**
    * Scratch buffer for building IP fragments. Each fragment is copied out before the next is built.
@@ -75,23 +75,23 @@ export class FrameForwarding implements FragmentSink {
   #fragmentTarget = this.#target;
   #fragmentResult: DropReason = DropReason.none;
   /** Receives locally generated ICMP errors. Must be set before the first frame. */
-  onAnswer: AnswerSink = () => {};
+  onIcmpError: IcmpErrorSink = () => {};
   /**
    * Called when a relayed end-to-end encrypted frame exceeds the next hop's MTU. Must be set before
    * the first frame.
    */
   onSealedTooBig: (source: PeerName, destination: PeerName, mtu: number) => void = () => {};
 
-  constructor(options: { readonly localPeer: PeerName }, modules: ForwardModules) {
+  constructor(options: { readonly localPeer: PeerName }, deps: ForwardDeps) {
     this.#localPeer = options.localPeer;
-    this.#routes = modules.routes;
-    this.#macs = modules.macs;
-    this.#sealer = modules.sealer;
-    this.#counters = modules.counters;
-    this.#active = modules.active;
-    this.#peerSealer = modules.peerSealer;
-    this.#arp = modules.arp;
-    this.#groups = modules.groups;
+    this.#routes = deps.routes;
+    this.#macs = deps.macs;
+    this.#sealer = deps.sealer;
+    this.#counters = deps.counters;
+    this.#active = deps.active;
+    this.#peerSealer = deps.peerSealer;
+    this.#arp = deps.arp;
+    this.#groups = deps.groups;
   }
 
   /**
@@ -107,7 +107,7 @@ export class FrameForwarding implements FragmentSink {
       // Only unknown unicast is rate-limited here. Broadcast and multicast are limited at the
       // workload's bridge port.
       const isGroup = isGroupMac(frame.destinationMac as Mac);
-      if (isGroup && frame.bytes <= MAX_QUESTION_BYTES && this.#unicastArp(target, frame, nowMs)) {
+      if (isGroup && frame.bytes <= MAX_ARP_FRAME_BYTES && this.#unicastArp(target, frame, nowMs)) {
         return DropReason.none;
       }
       if (!isGroup && !this.#floods.allows(frame.sourceMac, nowMs)) {
@@ -125,14 +125,14 @@ export class FrameForwarding implements FragmentSink {
   }
 
   /** Sends an empty encrypted frame to a relayed peer to confirm the end-to-end key. */
-  greet(peer: PeerName, nowMs: number): void {
+  confirmPairKey(peer: PeerName, nowMs: number): void {
     const link = this.#routes.nextLink(peer);
     if (link === null) return;
     const target = this.#target;
     target.link = link;
     target.source = this.#localPeer;
     target.destination = peer;
-    this.#peerSealer.greet(target, nowMs);
+    this.#peerSealer.confirmKey(target, nowMs);
   }
 
   /** Tries to send an ARP or NDP request as unicast. Returns false if the frame must be flooded. */
@@ -164,7 +164,7 @@ export class FrameForwarding implements FragmentSink {
   }
 
   /** Returns true if the destination MAC address is on the local bridge. */
-  endsHere(destinationMac: number): boolean {
+  isLocalDestination(destinationMac: number): boolean {
     return this.#macs.lookup(destinationMac) === this.#localPeer;
   }
 
@@ -204,12 +204,12 @@ export class FrameForwarding implements FragmentSink {
    * sending anything if the segments must be sent individually.
    * @param segment The parsed headers of a full-size segment.
    */
-  sendLargeTo(target: SendTarget, segment: Frame, frame: LargeFrame): boolean {
+  sendLargeTo(target: SendTarget, segment: Frame, frame: GsoFrame): boolean {
     const { path } = target.link as Link;
     if (path.way === null) return false;
-    const fit = fitFrame(segment, path.mtu, path, false);
-    if (fit !== Fit.df && fit !== Fit.nonDf) return false;
-    return this.#sealer.appendLarge(target, fit === Fit.df, frame);
+    const fit = chooseMtuAction(segment, path.mtu, path, false);
+    if (fit !== MtuAction.df && fit !== MtuAction.nonDf) return false;
+    return this.#sealer.appendLarge(target, fit === MtuAction.df, frame);
   }
 
   /**
@@ -218,7 +218,7 @@ export class FrameForwarding implements FragmentSink {
    */
   broadcast(frame: Frame, source: PeerName, from: Link | null, nowMs: number): DropReason {
     const isGroup = isGroupMac(frame.destinationMac as Mac);
-    const way = isGroup ? this.#groups.wayOf(frame, source, nowMs) : null;
+    const way = isGroup ? this.#groups.selectLinks(frame, source, nowMs) : null;
     const links = way ?? this.#routes.broadcastLinks(source);
     const target = this.#target;
     let result: DropReason = way === null ? DropReason.noRoute : DropReason.none;
@@ -272,28 +272,28 @@ export class FrameForwarding implements FragmentSink {
     const { path } = link;
     if (path.way === null) return DropReason.noAddress;
     const mtu = path.mtu;
-    const checksum = frame.mayBeOpen ? this.#partialChecksum : null;
+    const checksum = frame.mayBePartial ? this.#partialChecksum : null;
     if (clampMss(frame, mtu, checksum)) this.#counters.mssClamped += 1;
-    const fit = fitFrame(frame, mtu, path, isBroadcast);
-    const goesWhole = fit === Fit.df || fit === Fit.nonDf;
-    if (frame.mayBeOpen && !(goesWhole && link.openChecksums)) this.completeChecksum(frame);
+    const fit = chooseMtuAction(frame, mtu, path, isBroadcast);
+    const goesWhole = fit === MtuAction.df || fit === MtuAction.nonDf;
+    if (frame.mayBePartial && !(goesWhole && link.partialChecksums)) this.completeChecksum(frame);
     switch (fit) {
-      case Fit.df:
-      case Fit.nonDf:
-        return this.#sealer.append(target, fit === Fit.df, frame);
-      case Fit.fragment:
+      case MtuAction.df:
+      case MtuAction.nonDf:
+        return this.#sealer.append(target, fit === MtuAction.df, frame);
+      case MtuAction.fragment:
         this.#fragmentTarget = target;
         return fragmentFrame(frame, mtu, this.#fragment, this)
           ? this.#fragmentResult
           : DropReason.notFragmentable;
-      case Fit.answer: {
-        const bytes = buildTooBig(this.#icmpBuffer, frame, mtu);
+      case MtuAction.answer: {
+        const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, mtu);
         if (bytes === 0) return DropReason.tooBigSilent;
         const { source, destination } = target;
-        this.onAnswer(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
+        this.onIcmpError(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
         return DropReason.tooBigAnswered;
       }
-      case Fit.drop:
+      case MtuAction.drop:
         return DropReason.tooBigBroadcast;
     }
   }

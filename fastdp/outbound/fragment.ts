@@ -22,7 +22,7 @@ const MIN_FRAME_BYTES = 60;
 const MORE_FRAGMENTS = 0x2000;
 const OFFSET_MASK = 0x1fff;
 
-export const Fit = {
+export const MtuAction = {
   /** Send the frame in a datagram with the DF bit set. */
   df: 0,
   /** Send the frame in a datagram that the underlay may fragment. */
@@ -34,33 +34,33 @@ export const Fit = {
   /** Drop the frame, because it is an oversized broadcast and the path drops fragments. */
   drop: 4,
 } as const;
-export type Fit = (typeof Fit)[keyof typeof Fit];
+export type MtuAction = (typeof MtuAction)[keyof typeof MtuAction];
 
 /** Decides how to send a frame over `path`, whose overlay MTU is `mtu`. */
-export function fitFrame(
+export function chooseMtuAction(
   frame: Frame,
   mtu: number,
   path: Pick<LinkLifecycle, 'stackFragmentationTrusted' | 'fragmentsEarly'>,
   isBroadcast: boolean,
-): Fit {
+): MtuAction {
   const trusted = path.stackFragmentationTrusted;
   const tooBig = frame.bytes > mtu + ETHERNET_HEADER_BYTES;
-  if (!tooBig && path.fragmentsEarly) return Fit.df;
+  if (!tooBig && path.fragmentsEarly) return MtuAction.df;
   if (frame.kind === FrameKind.ipv4 && frame.tagBytes === 0) {
     if (frame.df) {
-      if (!tooBig) return Fit.df;
-      if (!isBroadcast) return Fit.answer;
-      return trusted ? Fit.nonDf : Fit.drop;
+      if (!tooBig) return MtuAction.df;
+      if (!isBroadcast) return MtuAction.answer;
+      return trusted ? MtuAction.nonDf : MtuAction.drop;
     }
-    if (trusted) return Fit.nonDf;
-    return tooBig ? Fit.fragment : Fit.df;
+    if (trusted) return MtuAction.nonDf;
+    return tooBig ? MtuAction.fragment : MtuAction.df;
   }
-  if (!tooBig || isBroadcast) return Fit.nonDf;
-  if (frame.kind === FrameKind.ipv4) return frame.df ? Fit.answer : Fit.nonDf;
+  if (!tooBig || isBroadcast) return MtuAction.nonDf;
+  if (frame.kind === FrameKind.ipv4) return frame.df ? MtuAction.answer : MtuAction.nonDf;
   if (frame.kind === FrameKind.ipv6) {
-    return frame.bytes - frame.ipOffset > IPV6_MIN_MTU ? Fit.answer : Fit.nonDf;
+    return frame.bytes - frame.ipOffset > IPV6_MIN_MTU ? MtuAction.answer : MtuAction.nonDf;
   }
-  return Fit.nonDf;
+  return MtuAction.nonDf;
 }
 
 export interface FragmentSink {

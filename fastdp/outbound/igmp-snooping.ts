@@ -6,7 +6,7 @@ import type { Mac } from '../../core/mac.js';
 import type { GroupMessage } from '../../core/multicast-group.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import type { Frame } from '../packet/frame.js';
-import { GroupFrame, readReports } from '../packet/igmp-mld.js';
+import { MulticastFrameKind, parseMembershipReports } from '../packet/igmp-mld.js';
 
 /**
  * Rate limit for snooped messages: a burst of 2,000, then 1,000 per second. The main thread is
@@ -22,13 +22,13 @@ export class IgmpSnooping {
   #missedMs = Number.NEGATIVE_INFINITY;
 
   /** Queues the event for an IGMP, MLD or PIM frame. `kind` must be `report` or `router`. */
-  hear(frame: Frame, kind: GroupFrame, nowMs: number): void {
+  snoop(frame: Frame, kind: MulticastFrameKind, nowMs: number): void {
     const mac = frame.sourceMac as Mac;
-    if (kind === GroupFrame.router) {
+    if (kind === MulticastFrameKind.router) {
       this.#add({ type: 'router', mac }, nowMs);
       return;
     }
-    const reports = readReports(frame);
+    const reports = parseMembershipReports(frame);
     if (reports.length > 0) this.#add({ type: 'report', mac, reports }, nowMs);
   }
 

@@ -6,7 +6,7 @@ import type { Mac } from '../../core/mac.js';
 import { formatGroup, readGroup } from '../../core/multicast-group.js';
 import type { Frame } from '../packet/frame.js';
 import { familyOfFrame, groupOffset } from '../packet/igmp-mld.js';
-import type { GroupStream } from '../status.js';
+import type { MulticastStreamStats } from '../status.js';
 
 /** Maximum number of streams tracked. A stream is the traffic from one workload to one group. */
 const MAX_STREAMS = 1_024;
@@ -82,7 +82,7 @@ export class MulticastCounters {
     return isMeasured ? stream.framesPerSecond : 0;
   }
 
-  status(nowMs: number): GroupStream[] {
+  status(nowMs: number): MulticastStreamStats[] {
     const all = [...this.#streams.values()].flatMap((streams) => [...streams.values()]);
     return all.map(
       ({ mac, group, frames, bytes, copies, unaskedCopies, droppedCopies, ...rest }) => ({

@@ -19,9 +19,13 @@ import { TokenBucket } from '../../core/rate-limit.js';
 import type { ActivePeers } from '../active-peers.js';
 import type { Link } from '../link/link.js';
 import type { Frame } from '../packet/frame.js';
-import { GroupFrame, groupFrameKind } from '../packet/igmp-mld.js';
+import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
 import type { Routes } from '../routes.js';
-import { COUNTED_COPIES, FloodLimit, UNASKED_COPIES } from './flood-limit.js';
+import {
+  FloodLimit,
+  MAX_CHARGED_COPIES_PER_FRAME,
+  UNSUBSCRIBED_COPIES_PER_SECOND,
+} from './flood-limit.js';
 import { IgmpSnooping } from './igmp-snooping.js';
 import { MulticastCounters } from './multicast-counters.js';
 
@@ -77,11 +81,11 @@ export class MulticastLinks {
   #branchRequestLimit: TokenBucket | null = null;
   /** Counters for multicast sent by local workloads. */
   readonly traffic = new MulticastCounters();
-  readonly #floods = new FloodLimit(UNASKED_COPIES);
+  readonly #floods = new FloodLimit(UNSUBSCRIBED_COPIES_PER_SECOND);
   /** IGMP and MLD messages snooped from local workloads. */
-  readonly heard = new IgmpSnooping();
+  readonly snooping = new IgmpSnooping();
   /** Whether IGMP and MLD reports from other hosts are delivered to local workloads. */
-  hearsReports = true;
+  deliversReports = true;
 
   constructor(
     { localPeer }: { readonly localPeer: PeerName },
@@ -114,15 +118,15 @@ export class MulticastLinks {
    * Returns the links on which to forward a multicast frame, or null to use the source's whole
    * broadcast tree.
    */
-  wayOf(frame: Frame, source: PeerName, nowMs: number): readonly Link[] | null {
+  selectLinks(frame: Frame, source: PeerName, nowMs: number): readonly Link[] | null {
     const isLocal = source === this.#localPeer;
     // In the common case this host is a leaf of the source's tree, so there is nothing to prune.
     if (!isLocal && this.#routes.broadcastLinks(source).length === 0) return null;
-    const kind = groupFrameKind(frame);
-    if (kind === GroupFrame.everybody) return null;
-    if (isLocal && kind !== GroupFrame.stream) this.heard.hear(frame, kind, nowMs);
-    if (kind === GroupFrame.router) return null;
-    const isReport = kind === GroupFrame.report;
+    const kind = classifyMulticastFrame(frame);
+    if (kind === MulticastFrameKind.everybody) return null;
+    if (isLocal && kind !== MulticastFrameKind.stream) this.snooping.snoop(frame, kind, nowMs);
+    if (kind === MulticastFrameKind.router) return null;
+    const isReport = kind === MulticastFrameKind.report;
     const route = this.#find(isReport ? REPORTS : frame.destinationMac, source, nowMs);
     if (route === null) return null;
     return isLocal && !isReport ? this.#limit(frame, route, nowMs) : route.links;
@@ -134,7 +138,7 @@ export class MulticastLinks {
    */
   #limit(frame: Frame, { links, asked, listeners }: GroupRoute, nowMs: number): readonly Link[] {
     const unasked = links.length - asked.length;
-    const count = Math.min(unasked, COUNTED_COPIES);
+    const count = Math.min(unasked, MAX_CHARGED_COPIES_PER_FRAME);
     const floods = unasked > 0 && this.#floods.allows(frame.sourceMac, nowMs, count);
     const copies = { asked: asked.length, unasked, floods };
     if (this.traffic.count(frame, copies, nowMs) >= STEADY_FRAMES) {

@@ -5,43 +5,43 @@
  */
 
 import type { PeerName } from '../../core/peer-name.js';
-import type { Counters } from '../counters.js';
+import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import type { Link } from '../link/link.js';
 import { copyBytes, MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
 import type { Frame, FrameBytes } from '../packet/frame.js';
-import { type AnswerSink, buildTooBig, MAX_TOO_BIG_FRAME_BYTES } from '../packet/icmp.js';
-import { OpenChecksum } from '../packet/open-checksum.js';
+import { buildIcmpTooBig, type IcmpErrorSink, MAX_TOO_BIG_FRAME_BYTES } from '../packet/icmp.js';
+import { PartialChecksum } from '../packet/partial-checksum.js';
 import { SEALED_HEADER_BYTES, SEALED_OVERHEAD_BYTES } from '../packet/sealed-frame.js';
-import type { Pair, Pairs } from '../relayed-pairs.js';
+import type { RelayedPeer, RelayedPeers } from '../relayed-pairs.js';
 import { clampMss } from './clamp-mss.js';
-import { Fit, type FragmentSink, fitFrame, fragmentFrame } from './fragment.js';
-import type { Sealer } from './seal.js';
+import { chooseMtuAction, type FragmentSink, fragmentFrame, MtuAction } from './fragment.js';
+import type { DatagramSealer } from './seal.js';
 import type { SendTarget } from './send-target.js';
 
 const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };
 
-export interface PeerSealerModules {
-  readonly pairs: Pairs;
-  readonly sealer: Sealer;
-  readonly counters: Counters;
+export interface PeerSealerDeps {
+  readonly pairs: RelayedPeers;
+  readonly sealer: DatagramSealer;
+  readonly counters: DataPlaneCounters;
 }
 
 export class PeerSealer implements FragmentSink {
   /** Receives locally generated ICMP errors. Must be set before the first frame. */
-  onAnswer: AnswerSink = () => {};
-  readonly #modules: PeerSealerModules;
-  readonly #partialChecksum = new OpenChecksum();
+  onIcmpError: IcmpErrorSink = () => {};
+  readonly #deps: PeerSealerDeps;
+  readonly #partialChecksum = new PartialChecksum();
   readonly #icmpBuffer = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
   readonly #fragment = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
   readonly #sealed = { buffer: new Uint8Array(MAX_FRAME_BYTES), offset: 0, bytes: 0 };
   /** Destination and keys of the frame that is being fragmented. */
   #target: SendTarget | null = null;
-  #pair: Pair | null = null;
+  #pair: RelayedPeer | null = null;
   #fragmentResult: DropReason = DropReason.none;
 
-  constructor(modules: PeerSealerModules) {
-    this.#modules = modules;
+  constructor(deps: PeerSealerDeps) {
+    this.#deps = deps;
   }
 
   /**
@@ -50,32 +50,33 @@ export class PeerSealer implements FragmentSink {
    * @param target The source, destination and next-hop link, all of which must be set.
    */
   send(target: SendTarget, frame: Frame, nowMs: number): DropReason {
-    const { pairs, counters } = this.#modules;
+    const { pairs, counters } = this.#deps;
     const { path } = target.link as Link;
     if (path.way === null) return DropReason.noAddress;
     const pair = pairs.toSeal(target.destination as PeerName, nowMs);
     if (pair === null) return pairs.hold(target.destination as PeerName, frame, nowMs);
     const mtu = Math.min(path.mtu - SEALED_OVERHEAD_BYTES, pair.mtu);
     if (clampMss(frame, mtu, this.#partialChecksum)) counters.mssClamped += 1;
-    const fit = fitFrame(frame, mtu, path, false);
-    if (fit === Fit.df || fit === Fit.nonDf) return this.#seal(target, pair, fit === Fit.df, frame);
+    const fit = chooseMtuAction(frame, mtu, path, false);
+    if (fit === MtuAction.df || fit === MtuAction.nonDf)
+      return this.#seal(target, pair, fit === MtuAction.df, frame);
     this.#partialChecksum.complete(frame.buffer, frame.offset, frame.bytes);
-    if (fit === Fit.fragment) {
+    if (fit === MtuAction.fragment) {
       this.#target = target;
       this.#pair = pair;
       const isFragmented = fragmentFrame(frame, mtu, this.#fragment, this);
       return isFragmented ? this.#fragmentResult : DropReason.notFragmentable;
     }
-    const bytes = buildTooBig(this.#icmpBuffer, frame, mtu);
+    const bytes = buildIcmpTooBig(this.#icmpBuffer, frame, mtu);
     if (bytes === 0) return DropReason.tooBigSilent;
     const { source, destination } = target;
-    this.onAnswer(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
+    this.onIcmpError(this.#icmpBuffer, bytes, destination as PeerName, source as PeerName);
     return DropReason.tooBigAnswered;
   }
 
   /** Sends an empty encrypted frame to confirm the key, so that the peer starts using it. */
-  greet(target: SendTarget, nowMs: number): void {
-    const pair = this.#modules.pairs.toSeal(target.destination as PeerName, nowMs);
+  confirmKey(target: SendTarget, nowMs: number): void {
+    const pair = this.#deps.pairs.toSeal(target.destination as PeerName, nowMs);
     const { path } = target.link as Link;
     if (pair !== null && path.way !== null) this.#seal(target, pair, true, EMPTY);
   }
@@ -83,19 +84,19 @@ export class PeerSealer implements FragmentSink {
   handleFragment(fragment: FrameBytes): boolean {
     this.#fragmentResult = this.#seal(
       this.#target as SendTarget,
-      this.#pair as Pair,
+      this.#pair as RelayedPeer,
       true,
       fragment,
     );
     return this.#fragmentResult === DropReason.none;
   }
 
-  #seal(target: SendTarget, { keys }: Pair, df: boolean, frame: FrameBytes): DropReason {
+  #seal(target: SendTarget, { keys }: RelayedPeer, df: boolean, frame: FrameBytes): DropReason {
     const sealed = this.#sealed;
     sealed.bytes = frame.bytes + SEALED_OVERHEAD_BYTES;
     if (sealed.bytes > MAX_FRAME_BYTES) return DropReason.exceedsDatagram;
     copyBytes(frame.buffer, frame.offset, sealed.buffer, SEALED_HEADER_BYTES, frame.bytes);
     keys.seal(sealed.buffer, 0, frame.bytes);
-    return this.#modules.sealer.append(target, df, sealed);
+    return this.#deps.sealer.append(target, df, sealed);
   }
 }

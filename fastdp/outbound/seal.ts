@@ -8,14 +8,14 @@
  * number of builders, each serving one next hop and class.
  */
 
-import { MAX_GROUP, type Secretbox } from '../../core/crypto/datagram-ciphers.js';
+import { MAX_BATCH_DATAGRAMS, type Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { MAX_DATAGRAM_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Way } from '../../core/socket-address.js';
-import type { Counters } from '../counters.js';
+import type { UnderlayPath } from '../../core/socket-address.js';
+import type { DataPlaneCounters } from '../counters.js';
 import { DropReason } from '../drop-reason.js';
 import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
-import { Copier } from '../packet/copier.js';
+import { BufferCopier } from '../packet/copier.js';
 import {
   BOX_OFFSET,
   RECORD_HEADER_BYTES,
@@ -24,7 +24,7 @@ import {
   writeU32,
 } from '../packet/datagram-layout.js';
 import type { FrameBytes } from '../packet/frame.js';
-import type { LargeFrame } from '../packet/large-frame.js';
+import type { GsoFrame } from '../packet/gso-frame.js';
 import type { DatagramPort } from '../port-interfaces.js';
 import type { SendTarget } from './send-target.js';
 import { transmit } from './transmit.js';
@@ -54,17 +54,17 @@ interface Builder {
   df: boolean;
 }
 
-export interface SealerModules {
+export interface SealerDeps {
   readonly datagrams: DatagramPort;
   readonly secretbox: Secretbox;
-  readonly counters: Counters;
+  readonly counters: DataPlaneCounters;
 }
 
-export class Sealer {
+export class DatagramSealer {
   readonly #localPeer: PeerName;
   readonly #datagrams: DatagramPort;
   readonly #secretbox: Secretbox;
-  readonly #counters: Counters;
+  readonly #counters: DataPlaneCounters;
   readonly #arenaView: DataView;
   /** The local peer name that starts every datagram, split into its high 16 and low 32 bits. */
   readonly #localHigh: number;
@@ -72,22 +72,22 @@ export class Sealer {
   /** The record header for the current GSO frame, with a 32-bit view for fast copying. */
   readonly #names = new Uint8Array(16);
   readonly #nameWords = new Int32Array(this.#names.buffer);
-  readonly #copier: Copier;
+  readonly #copier: BufferCopier;
   /** Datagram builders. Those in use come first, oldest first. BOUNDED by BUILDER_COUNT. */
   readonly #builders: Builder[] = [];
   #openCount = 0;
 
-  constructor(options: { readonly localPeer: PeerName }, modules: SealerModules) {
+  constructor(options: { readonly localPeer: PeerName }, deps: SealerDeps) {
     this.#localPeer = options.localPeer;
     this.#localHigh = Math.floor(options.localPeer / 0x1_0000_0000);
     this.#localLow = options.localPeer | 0;
-    this.#datagrams = modules.datagrams;
-    this.#secretbox = modules.secretbox;
-    this.#counters = modules.counters;
-    const { arena } = modules.datagrams;
+    this.#datagrams = deps.datagrams;
+    this.#secretbox = deps.secretbox;
+    this.#counters = deps.counters;
+    const { arena } = deps.datagrams;
     this.#arenaView = new DataView(arena.buffer, arena.byteOffset, arena.byteLength);
-    this.#copier = new Copier(arena);
-    const room = modules.datagrams.scratch ?? new Uint8Array(BUILDER_BYTES);
+    this.#copier = new BufferCopier(arena);
+    const room = deps.datagrams.scratch ?? new Uint8Array(BUILDER_BYTES);
     for (let i = 0; i < BUILDER_COUNT; i++) {
       const start = i * MAX_DATAGRAM_BYTES;
       const records = room.subarray(start, start + MAX_DATAGRAM_BYTES);
@@ -146,7 +146,7 @@ export class Sealer {
    * Sends each segment of a GSO frame in its own datagram. Returns false without sending anything
    * if a segment is too large, or if several would fit in one datagram.
    */
-  appendLarge(target: SendTarget, df: boolean, frame: LargeFrame): boolean {
+  appendLarge(target: SendTarget, df: boolean, frame: GsoFrame): boolean {
     const link = target.link as Link;
     const { headerBytes, segmentBytes, count } = frame;
     const fullBytes = RECORD_HEADER_BYTES + headerBytes + segmentBytes;
@@ -156,7 +156,7 @@ export class Sealer {
     const waiting = this.#findOpen(link, df);
     if (waiting !== null) this.#seal(waiting);
     const datagramBytes = link.overheadBytes + fullBytes;
-    const perGroup = Math.min(MAX_GROUP, Math.floor(MAX_DATAGRAM_BYTES / datagramBytes));
+    const perGroup = Math.min(MAX_BATCH_DATAGRAMS, Math.floor(MAX_DATAGRAM_BYTES / datagramBytes));
     const { source, destination } = target;
     writeRecordHeader(this.#names, 0, source as PeerName, destination as PeerName, 0);
     for (let first = 0; first < count; first += perGroup) {
@@ -178,7 +178,7 @@ export class Sealer {
   #buildSegments(
     link: Link,
     df: boolean,
-    frame: LargeFrame,
+    frame: GsoFrame,
     first: number,
     last: number,
     start: number,
@@ -201,7 +201,7 @@ export class Sealer {
       frame.writeHeader(view, frameAt, index, payload);
       const from = frame.payloadOffsetOf(index);
       this.#copier.copy(frame.buffer, from, arena, frameAt + headerBytes, payload);
-      if (!link.openChecksums) frame.complete(view, frameAt, payload);
+      if (!link.partialChecksums) frame.complete(view, frameAt, payload);
       recordBytes = RECORD_HEADER_BYTES + headerBytes + payload;
       if (keys === null) this.#sealInPlace(link, df, at, recordBytes);
       else this.#writeSender(at);
@@ -228,7 +228,7 @@ export class Sealer {
     uidHigh: number,
     uidLow: number,
     count = 1,
-    way = link.path.way as Way,
+    way = link.path.way as UnderlayPath,
   ): void {
     const recordBytes = RECORD_HEADER_BYTES + frameBytes;
     const arena = this.#datagrams.arena;

@@ -6,7 +6,7 @@
  */
 import { TokenBucket } from '../../core/rate-limit.js';
 import { DropReason } from '../drop-reason.js';
-import type { LargeFrame } from '../packet/large-frame.js';
+import type { GsoFrame } from '../packet/gso-frame.js';
 import { TCP } from '../packet/transport.js';
 
 /** Minimum TCP payload per segment, which is the smallest MSS that Linux accepts. */
@@ -30,7 +30,7 @@ export class SegmentLimit {
   /**
    * Checks a GSO frame against the limits. Returns `none`, `segmentsTooSmall` or `segmentFlood`.
    */
-  check({ segmentBytes, count, transport }: LargeFrame, nowMs: number): DropReason {
+  check({ segmentBytes, count, transport }: GsoFrame, nowMs: number): DropReason {
     if (segmentBytes >= USUAL_SEGMENT_BYTES || count === 1) return DropReason.none;
     if (transport === TCP && segmentBytes < MIN_SEGMENT_BYTES) return DropReason.segmentsTooSmall;
     this.#small ??= new TokenBucket(

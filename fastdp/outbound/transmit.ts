@@ -3,7 +3,7 @@
  * current endpoint.
  * Source: docs/reference/wire-protocol.md 10.1.
  */
-import type { Way } from '../../core/socket-address.js';
+import type { UnderlayPath } from '../../core/socket-address.js';
 import type { Link } from '../link/link.js';
 import type { DatagramPort } from '../port-interfaces.js';
 
@@ -17,7 +17,7 @@ export function transmit(
   bytes: number,
   segmentBytes: number,
   df: boolean,
-  way = link.path.way as Way,
+  way = link.path.way as UnderlayPath,
 ): void {
   link.traffic.datagramsSent += Math.ceil(bytes / segmentBytes);
   datagrams.commit(bytes, segmentBytes, way, df, link.connId);

@@ -6,7 +6,7 @@ import { type Frame, FrameKind } from './frame.js';
 /** An IP address as a map key: an unsigned number for IPv4, or a 16-character string for IPv6. */
 export type IpKey = number | string;
 
-export interface Resolution {
+export interface AddressResolutionMessage {
   /** The address being resolved, or null for a reply or an announcement. */
   readonly target: IpKey | null;
   /** The IP address that the message binds to `mac`, or null during duplicate address detection. */
@@ -32,7 +32,7 @@ const UNSPECIFIED = '\0'.repeat(16);
  * Parses an ARP or NDP message. Returns null for any other frame, and for a tagged or malformed
  * message.
  */
-export function readResolution(frame: Frame): Resolution | null {
+export function parseArpOrNdp(frame: Frame): AddressResolutionMessage | null {
   if (frame.tagBytes !== 0) return null;
   if (frame.kind === FrameKind.ipv6) return readNeighbourMessage(frame);
   const isArp =
@@ -42,7 +42,7 @@ export function readResolution(frame: Frame): Resolution | null {
   return isArp ? readArp(frame) : null;
 }
 
-function readArp({ buffer, offset, sourceMac }: Frame): Resolution | null {
+function readArp({ buffer, offset, sourceMac }: Frame): AddressResolutionMessage | null {
   const at = offset + ETHERNET_HEADER_BYTES;
   if (readU32(buffer, at) !== ARP_HEAD[0] || readU16(buffer, at + 4) !== ARP_HEAD[1]) return null;
   const mac = readU48(buffer, at + 8);
@@ -55,7 +55,12 @@ function readArp({ buffer, offset, sourceMac }: Frame): Resolution | null {
   return { target: isRequest ? target : null, ip: sender === 0 ? null : sender, mac };
 }
 
-function readNeighbourMessage({ buffer, offset, bytes, ipOffset }: Frame): Resolution | null {
+function readNeighbourMessage({
+  buffer,
+  offset,
+  bytes,
+  ipOffset,
+}: Frame): AddressResolutionMessage | null {
   const at = offset + ipOffset;
   const needed = ipOffset + IPV6_BYTES + NEIGHBOUR_BYTES;
   if (buffer[at + 6] !== ICMPV6 || bytes < needed) return null;

@@ -7,7 +7,7 @@ import { copyBytes } from './datagram-layout.js';
 /** Size up to which a byte loop is faster than a native call. */
 const LOOP_BYTES = 64;
 
-export class Copier {
+export class BufferCopier {
   /** A view of the entire shared ArrayBuffer. */
   readonly #memory: Uint8Array;
   /**

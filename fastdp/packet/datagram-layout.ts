@@ -52,7 +52,7 @@ export const MAX_FRAME_BYTES = 65535;
  * Marks a fragmentation probe between v3 peers: the bytes `WNF` and a version. Legacy peers
  * identify the probe by its length instead.
  */
-export const FRAGMENTS_MARK = 0x574e_4601;
+export const FRAGMENTATION_PROBE_MARKER = 0x574e_4601;
 export const FRAGMENTATION_TEST_FRAME_BYTES = 60001;
 /**
  * Size of the first MTU probe, which is deliberately too large so that the kernel reports its path

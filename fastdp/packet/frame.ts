@@ -56,7 +56,7 @@ export class Frame {
    * Whether the transport checksum may be partial. The caller sets this according to where the
    * frame came from.
    */
-  mayBeOpen = false;
+  mayBePartial = false;
 }
 
 /** The location of a frame in a buffer. */

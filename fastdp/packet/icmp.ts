@@ -24,7 +24,7 @@ const TTL = 64;
  * Receives a locally generated ICMP error frame, which starts at `buffer[0]` and is valid only
  * during the call. Its source and destination peers are the reverse of the original frame's.
  */
-export type AnswerSink = (
+export type IcmpErrorSink = (
   buffer: Uint8Array,
   frameBytes: number,
   source: PeerName,
@@ -37,7 +37,7 @@ export type AnswerSink = (
  * non-initial fragments and packets without unicast addresses.
  * @param mtu The path's overlay MTU for untagged frames.
  */
-export function buildTooBig(out: Uint8Array, frame: Frame, mtu: number): number {
+export function buildIcmpTooBig(out: Uint8Array, frame: Frame, mtu: number): number {
   const { buffer, offset } = frame;
   const ip = offset + frame.ipOffset;
   const present = frame.bytes - frame.ipOffset;

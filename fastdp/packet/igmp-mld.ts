@@ -5,18 +5,18 @@
 import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
 import {
-  type GroupQuestion,
+  type GroupQuery,
   type GroupReport,
   groupBytes,
   type IpFamily,
-  isFiltered,
+  isSnoopedGroup,
   readGroup,
 } from '../../core/multicast-group.js';
 import { checksumAdd, checksumFinish } from './checksum.js';
 import { readU16, writeU16, writeU32, writeU48 } from './datagram-layout.js';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type Frame, FrameKind } from './frame.js';
 
-export const GroupFrame = {
+export const MulticastFrameKind = {
   /**
    * A frame that is flooded to all hosts, because it is not IP multicast or its group is never
    * filtered.
@@ -29,7 +29,7 @@ export const GroupFrame = {
   /** An IGMP or MLD query or a PIM message, which indicates a multicast router. */
   router: 3,
 } as const;
-export type GroupFrame = (typeof GroupFrame)[keyof typeof GroupFrame];
+export type MulticastFrameKind = (typeof MulticastFrameKind)[keyof typeof MulticastFrameKind];
 
 const IGMP = 2;
 const UDP = 17;
@@ -76,47 +76,47 @@ export const groupOffset = ({ kind, offset, ipOffset }: Frame): number =>
  * Classifies a frame that has a multicast or broadcast destination. Does not perform lookups or
  * allocate.
  */
-export function groupFrameKind(frame: Frame): GroupFrame {
-  if (frame.tagBytes !== 0) return GroupFrame.everybody;
+export function classifyMulticastFrame(frame: Frame): MulticastFrameKind {
+  if (frame.tagBytes !== 0) return MulticastFrameKind.everybody;
   const { buffer } = frame;
   const ip = frame.offset + frame.ipOffset;
   if (frame.kind === FrameKind.ipv4) {
     const protocol = buffer[ip + 9];
     if (protocol === IGMP) return igmpKind(frame);
-    if (protocol === PIM) return GroupFrame.router;
-    return isFiltered(buffer, ip + 16, 4) && buffer[frame.offset] === 0x01
-      ? GroupFrame.stream
-      : GroupFrame.everybody;
+    if (protocol === PIM) return MulticastFrameKind.router;
+    return isSnoopedGroup(buffer, ip + 16, 4) && buffer[frame.offset] === 0x01
+      ? MulticastFrameKind.stream
+      : MulticastFrameKind.everybody;
   }
-  if (frame.kind !== FrameKind.ipv6) return GroupFrame.everybody;
+  if (frame.kind !== FrameKind.ipv6) return MulticastFrameKind.everybody;
   const next = buffer[ip + 6];
-  if (next === PIM) return GroupFrame.router;
+  if (next === PIM) return MulticastFrameKind.router;
   if (next !== UDP && findMld(frame) !== 0) return mldKind(frame);
-  return isFiltered(buffer, ip + 24, 6) && buffer[frame.offset] === 0x33
-    ? GroupFrame.stream
-    : GroupFrame.everybody;
+  return isSnoopedGroup(buffer, ip + 24, 6) && buffer[frame.offset] === 0x33
+    ? MulticastFrameKind.stream
+    : MulticastFrameKind.everybody;
 }
 
-function igmpKind(frame: Frame): GroupFrame {
+function igmpKind(frame: Frame): MulticastFrameKind {
   const at = frame.ipOffset + frame.ipHeaderBytes;
-  if (frame.bytes < at + IGMP_BYTES) return GroupFrame.everybody;
+  if (frame.bytes < at + IGMP_BYTES) return MulticastFrameKind.everybody;
   switch (frame.buffer[frame.offset + at]) {
     case IGMP_QUERY:
-      return GroupFrame.router;
+      return MulticastFrameKind.router;
     case IGMP_REPORT_1:
     case IGMP_REPORT_2:
     case IGMP_REPORT_3:
     case IGMP_LEAVE:
-      return GroupFrame.report;
+      return MulticastFrameKind.report;
     default:
-      return GroupFrame.everybody;
+      return MulticastFrameKind.everybody;
   }
 }
 
-function mldKind(frame: Frame): GroupFrame {
+function mldKind(frame: Frame): MulticastFrameKind {
   return frame.buffer[frame.offset + findMld(frame)] === MLD_QUERY
-    ? GroupFrame.router
-    : GroupFrame.report;
+    ? MulticastFrameKind.router
+    : MulticastFrameKind.report;
 }
 
 /**
@@ -142,7 +142,7 @@ function findMld({ buffer, offset, bytes, ipOffset }: Frame): number {
  * Parses an IGMP or MLD report and returns its groups, omitting those that are always flooded. A
  * truncated report is parsed as far as possible.
  */
-export function readReports(frame: Frame): GroupReport[] {
+export function parseMembershipReports(frame: Frame): GroupReport[] {
   const { buffer, offset, bytes } = frame;
   const family = familyOfFrame(frame);
   const start = family === 4 ? frame.ipOffset + frame.ipHeaderBytes : findMld(frame);
@@ -151,7 +151,7 @@ export function readReports(frame: Frame): GroupReport[] {
   const type = buffer[at] as number;
   const reports: GroupReport[] = [];
   const add = (group: number, isLeaving: boolean): void => {
-    if (group + (family === 4 ? 4 : 16) > end || !isFiltered(buffer, group, family)) return;
+    if (group + (family === 4 ? 4 : 16) > end || !isSnoopedGroup(buffer, group, family)) return;
     reports.push({ group: readGroup(buffer, group, family), isLeaving });
   };
   if (type !== IGMP_REPORT_3 && type !== MLD_REPORT_2) {
@@ -195,7 +195,7 @@ const ROBUSTNESS = 2;
  * group-specific query was lost, and an MLD query would make it filter neighbour discovery.
  * @param from The source MAC address, which no other device may use.
  */
-export function buildQuery(query: GroupQuestion, from: Mac): Uint8Array {
+export function buildMembershipQuery(query: GroupQuery, from: Mac): Uint8Array {
   const { family, group, to } = query;
   const isForBridge = family === 4 && group === null;
   const destination = to ?? (isForBridge ? ALL_IPV4_MAC : BROADCAST_MAC);
@@ -208,7 +208,7 @@ export function buildQuery(query: GroupQuestion, from: Mac): Uint8Array {
   return frame;
 }
 
-function igmpQuery({ group, responseMs }: GroupQuestion): Uint8Array {
+function igmpQuery({ group, responseMs }: GroupQuery): Uint8Array {
   const packet = new Uint8Array(IPV4_HEADER_BYTES + IGMP_QUERY_BYTES);
   // Set the IP precedence to Internetwork Control, as RFC 3376 requires.
   packet.set([0x46, 0xc0, 0, packet.length, 0, 0, 0, 0, 1, IGMP]);
@@ -223,7 +223,7 @@ function igmpQuery({ group, responseMs }: GroupQuestion): Uint8Array {
   return packet;
 }
 
-function mldQuery({ group, responseMs }: GroupQuestion, from: Mac): Uint8Array {
+function mldQuery({ group, responseMs }: GroupQuery, from: Mac): Uint8Array {
   const payloadBytes = IPV6_ROUTER_ALERT.length + MLD_QUERY_BYTES;
   const packet = new Uint8Array(IPV6_BYTES + payloadBytes);
   packet.set([0x60, 0, 0, 0, 0, payloadBytes, HOP_BY_HOP, 1, 0xfe, 0x80]);

@@ -2,7 +2,7 @@
  * The TCP and UDP header properties needed for segmentation, coalescing and checksums.
  * Source: RFC 9293 section 3.1, RFC 768.
  */
-export interface Transport {
+export interface TransportProtocol {
   /** The IP protocol number. */
   readonly protocol: number;
   /** Minimum header size. */
@@ -11,11 +11,11 @@ export interface Transport {
   readonly checksumField: number;
 }
 
-export const TCP: Transport = { protocol: 6, headerBytes: 20, checksumField: 16 };
-export const UDP: Transport = { protocol: 17, headerBytes: 8, checksumField: 6 };
+export const TCP: TransportProtocol = { protocol: 6, headerBytes: 20, checksumField: 16 };
+export const UDP: TransportProtocol = { protocol: 17, headerBytes: 8, checksumField: 6 };
 
 /** Returns the transport for an IP protocol number, or null if it is neither TCP nor UDP. */
-export function transportOf(protocol: number): Transport | null {
+export function findTransportProtocol(protocol: number): TransportProtocol | null {
   if (protocol === TCP.protocol) return TCP;
   return protocol === UDP.protocol ? UDP : null;
 }

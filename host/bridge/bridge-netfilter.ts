@@ -7,7 +7,7 @@
  * would affect every bridge on the host.
  */
 import { errorText } from '../../core/errors.js';
-import type { HostModules } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-modules.js';
 
 const MODULE = 'br_netfilter';
 /** A sysctl that exists only while br_netfilter is loaded. */
@@ -15,15 +15,15 @@ const SYSCTL = 'net/bridge/bridge-nf-call-iptables';
 
 export class BridgeNetfilter {
   readonly #bridge: string;
-  readonly #deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>;
+  readonly #deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>;
   #hasTriedModule = false;
   #isEnabled = false;
   /**
    * The reason why bridged packets bypass the firewall and how to fix it, or null if they do not.
    */
-  fault: string | null = null;
+  problem: string | null = null;
 
-  constructor(bridge: string, deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl' | 'env'>) {
+  constructor(bridge: string, deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl' | 'env'>) {
     this.#bridge = bridge;
     this.#deps = deps;
   }
@@ -37,7 +37,7 @@ export class BridgeNetfilter {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
     try {
-      this.fault = this.#loadModule();
+      this.problem = this.#loadModule();
       const bridge = ip.link(netns.host, this.#bridge);
       const wasEnabled = this.#isEnabled;
       // A recreated bridge starts with default options, so setting them does not count as a repair.
@@ -49,7 +49,7 @@ export class BridgeNetfilter {
       log.warn(text, { bridge: this.#bridge });
       return true;
     } catch (error) {
-      this.fault = `packets on bridge ${this.#bridge} bypass the firewall: ${errorText(error)}`;
+      this.problem = `packets on bridge ${this.#bridge} bypass the firewall: ${errorText(error)}`;
       return false;
     }
   }

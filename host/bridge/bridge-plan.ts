@@ -8,8 +8,8 @@ import { WeaveError } from '../../core/errors.js';
 import { DEFAULT_MTU } from '../../core/limits.js';
 import {
   ENDPOINT_PORT_PREFIXES,
-  ORIGINAL_BRIDGE_PORT,
-  ORIGINAL_CAPTURE_PORT,
+  LEGACY_BRIDGE_PORT,
+  LEGACY_CAPTURE_PORT,
   WORKLOAD_PORT_PREFIX,
 } from '../linux/interface-names.js';
 import type { IpChange } from '../linux/ip-change.js';
@@ -39,7 +39,7 @@ export interface BridgePlan {
   readonly warnings: readonly string[];
 }
 
-export interface BridgeFacts {
+export interface ObservedLinks {
   readonly links: readonly LinkState[];
   /** Whether this router's data plane has the TAP device open. */
   readonly ownsTap: boolean;
@@ -51,7 +51,7 @@ export interface BridgeFacts {
  * Returns the changes needed to create or adopt the bridge.
  * @throws {WeaveError} `bridge-type-differs`, `bridge-name-taken` or `router-running`.
  */
-export function planBridge(options: BridgeOptions, observed: BridgeFacts): BridgePlan {
+export function planBridge(options: BridgeOptions, observed: ObservedLinks): BridgePlan {
   const { bridge } = options;
   const existing = observed.links.find((link) => link.name === bridge);
   rejectNonBridge(bridge, existing);
@@ -59,12 +59,14 @@ export function planBridge(options: BridgeOptions, observed: BridgeFacts): Bridg
   const legacyCleanup = removeLegacyPort(bridge, observed);
   const mtuBytes = Math.min(options.mtu ?? existing?.mtu ?? DEFAULT_MTU, MAX_BRIDGE_MTU);
   if (existing !== undefined) {
-    return { ...legacyCleanup, changes: repairsOf(existing), adopted: true, mtuBytes };
+    return { ...legacyCleanup, changes: bridgeOptionRepairs(existing), adopted: true, mtuBytes };
   }
   const changes = [
     { addBridge: bridge, mac: options.peerMac, mtu: mtuBytes },
     // If the old bridge was deleted, the workloads' veths still exist and must be reattached.
-    ...observed.links.filter(isOrphan).map((link) => adoptionOf(link, bridge)),
+    ...observed.links
+      .filter(isDetachedWorkloadPort)
+      .map((link) => reattachPortChange(link, bridge)),
   ];
   return { ...legacyCleanup, changes, adopted: false, mtuBytes };
 }
@@ -74,12 +76,12 @@ export function planBridge(options: BridgeOptions, observed: BridgeFacts): Bridg
  * the bridges of all hosts would form one spanning tree and block overlay ports. With a querier,
  * the bridge would also filter IPv6 multicast, which neighbour discovery depends on.
  */
-export const repairsOf = ({
+export const bridgeOptionRepairs = ({
   name,
   stp,
   multicastQuerier,
 }: Pick<LinkState, 'name' | 'stp' | 'multicastQuerier'>): IpChange[] =>
-  stp || multicastQuerier ? [{ openBridge: name }] : [];
+  stp || multicastQuerier ? [{ disableStpAndQuerier: name }] : [];
 
 /**
  * Returns the change that sets the bridge's MAC address to the peer name, if it is needed. Without
@@ -91,7 +93,7 @@ export const repairsOf = ({
  * bridge has ports, and none of them has this address.
  * @param links The host's links before the bridge was set up.
  */
-export function pinMac(
+export function planBridgeMac(
   { bridge, peerMac }: Pick<BridgeOptions, 'bridge' | 'peerMac'>,
   links: readonly Pick<LinkState, 'name' | 'mac' | 'master'>[],
 ): IpChange[] {
@@ -121,15 +123,15 @@ function rejectNonBridge(bridge: string, existing: LinkState | undefined): void 
  * Throws if another router is using the bridge. Opening the TAP device would fail too, but with a
  * less helpful error.
  */
-function rejectSecondRouter({ bridge, tapName }: BridgeOptions, observed: BridgeFacts): void {
+function rejectSecondRouter({ bridge, tapName }: BridgeOptions, observed: ObservedLinks): void {
   const tap = observed.links.find((link) => link.name === tapName);
   const inUse = tap?.up === true && tap.carrier && !observed.ownsTap;
-  const capture = observed.links.find((link) => link.name === ORIGINAL_CAPTURE_PORT);
+  const capture = observed.links.find((link) => link.name === LEGACY_CAPTURE_PORT);
   const captured = capture !== undefined && observed.isCaptured(capture);
   if (!inUse && !captured) return;
   const why = inUse
     ? `device "${tapName}" is open`
-    : `Weave Net 2 is capturing packets on "${ORIGINAL_CAPTURE_PORT}"`;
+    : `Weave Net 2 is capturing packets on "${LEGACY_CAPTURE_PORT}"`;
   throw new WeaveError(
     'router-running',
     `another router is already using the bridge "${bridge}" (${why}); stop it first`,
@@ -143,13 +145,13 @@ function rejectSecondRouter({ bridge, tapName }: BridgeOptions, observed: Bridge
  */
 function removeLegacyPort(
   bridge: string,
-  { links }: BridgeFacts,
+  { links }: ObservedLinks,
 ): Pick<BridgePlan, 'removed' | 'warnings'> {
-  const port = links.find((link) => link.name === ORIGINAL_BRIDGE_PORT);
+  const port = links.find((link) => link.name === LEGACY_BRIDGE_PORT);
   if (port === undefined || (port.master !== bridge && port.master !== null)) {
     return { removed: [], warnings: [] };
   }
-  const viaDatapath = port.peerName !== null && port.peerName !== ORIGINAL_CAPTURE_PORT;
+  const viaDatapath = port.peerName !== null && port.peerName !== LEGACY_CAPTURE_PORT;
   return {
     removed: [port.index],
     warnings: viaDatapath
@@ -162,13 +164,13 @@ function removeLegacyPort(
  * Returns whether the link is the host end of a workload's veth pair and is not attached to any
  * bridge.
  */
-export function isOrphan({ name, kind, master }: LinkState): boolean {
+export function isDetachedWorkloadPort({ name, kind, master }: LinkState): boolean {
   const prefixes = [WORKLOAD_PORT_PREFIX, ...ENDPOINT_PORT_PREFIXES];
   return kind === 'veth' && !master && prefixes.some((prefix) => name.startsWith(prefix));
 }
 
 /** Returns the change that reattaches a veth to the bridge and restores its port options. */
-export const adoptionOf = ({ name, alias }: LinkState, bridge: string): IpChange => ({
+export const reattachPortChange = ({ name, alias }: LinkState, bridge: string): IpChange => ({
   setLink: name,
   master: bridge,
   hairpin: alias.startsWith(ATTACHMENT_PREFIX),

@@ -4,19 +4,19 @@
  */
 import { WeaveError } from '../../core/errors.js';
 import { type Mac, parseMac } from '../../core/mac.js';
-import type { HostModules } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-modules.js';
 import { HOST_PORT_GROUP } from '../linux/interface-names.js';
 import type { IpChange } from '../linux/ip-change.js';
 import { type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import {
-  adoptionOf,
   type BridgeOptions,
-  isOrphan,
-  pinMac,
+  bridgeOptionRepairs,
+  isDetachedWorkloadPort,
   planBridge,
-  repairsOf,
+  planBridgeMac,
+  reattachPortChange,
 } from './bridge-plan.js';
-import { neighbourSettings, portSettings, roomForNeighbours } from './sysctls.js';
+import { bridgePortSysctls, neighbourSysctls, raisedNeighbourLimits } from './sysctls.js';
 
 /**
  * Maximum size of the bridge's forwarding database. Frames to addresses that do not fit are
@@ -30,7 +30,7 @@ const MAX_LEARNED_ADDRESSES = 65_536;
  */
 export function readBridgeMac(
   bridge: string,
-  { ip, netns }: Pick<HostModules, 'ip' | 'netns'>,
+  { ip, netns }: Pick<HostDeps, 'ip' | 'netns'>,
 ): Mac | null {
   const found = ip.links(netns.host).find((link) => link.name === bridge && link.kind === 'bridge');
   return found === undefined ? null : parseMac(found.mac);
@@ -38,17 +38,17 @@ export function readBridgeMac(
 
 export class Bridge {
   readonly #options: BridgeOptions;
-  readonly #deps: HostModules;
+  readonly #deps: HostDeps;
   #ownsTap = false;
   /** The device that connects the bridge to the overlay, or null if the TAP device does. */
   #kernelPort: string | null = null;
   /** The bridge's MTU before `setUp` changed it, or null if it was not changed. */
-  formerMtu: number | null = null;
+  previousMtu: number | null = null;
 
   /** Called when the kernel port disappears and the TAP device takes over as the overlay port. */
   onKernelPortLost: () => void = () => {};
 
-  constructor(options: BridgeOptions, deps: HostModules) {
+  constructor(options: BridgeOptions, deps: HostDeps) {
     this.#options = options;
     this.#deps = deps;
   }
@@ -90,17 +90,17 @@ export class Bridge {
     ip.change(netns.host, plan.changes);
     ip.change(netns.host, [{ setBridge: bridge, maxLearned: MAX_LEARNED_ADDRESSES }]);
     const mtu = links.find(({ name }) => name === bridge)?.mtu;
-    if (mtu !== undefined && mtu !== plan.mtuBytes) this.formerMtu = mtu;
+    if (mtu !== undefined && mtu !== plan.mtuBytes) this.previousMtu = mtu;
     ip.pinMtu(netns.host, bridge, plan.mtuBytes);
-    sysctl.writeAll(netns.host, neighbourSettings(bridge));
+    sysctl.writeAll(netns.host, neighbourSysctls(bridge));
     sysctl.writeAll(
       netns.host,
-      roomForNeighbours((key) => sysctl.read(netns.host, key)),
+      raisedNeighbourLimits((key) => sysctl.read(netns.host, key)),
     );
     // Bring the bridge up first, so that a MAC address change is announced to the workloads.
     const isUp = links.some(({ name, up }) => name === bridge && up);
     const bringUp: IpChange[] = isUp ? [] : [{ setLink: bridge, up: true }];
-    ip.change(netns.host, [...bringUp, ...pinMac(this.#options, links)]);
+    ip.change(netns.host, [...bringUp, ...planBridgeMac(this.#options, links)]);
     log.info(plan.adopted ? 'adopted the existing bridge' : 'created the bridge', {
       bridge,
       mtu: plan.mtuBytes,
@@ -130,7 +130,7 @@ export class Bridge {
     this.#ownsTap = true;
     this.#kernelPort = kernelPort;
     const devices = kernelPort === null ? [tapName] : [tapName, kernelPort];
-    sysctl.writeAll(netns.host, devices.flatMap(portSettings));
+    sysctl.writeAll(netns.host, devices.flatMap(bridgePortSysctls));
     const port = links.find((link) => link.name === (kernelPort ?? tapName));
     const changes: IpChange[] = [{ setLink: kernelPort ?? tapName, group: HOST_PORT_GROUP }];
     // After a restart these settings are usually still in place, so only the differences are
@@ -141,13 +141,13 @@ export class Bridge {
       changes.push({
         setLink: kernelPort ?? tapName,
         master: bridge,
-        getsAllGroups: true,
+        isMulticastRouter: true,
         up: true,
       });
     }
     if (port !== tap && !tap.up) changes.push({ setLink: tapName, up: true });
     ip.change(netns.host, changes);
-    this.reportFaults(this.links());
+    this.checkHairpin(this.links());
   }
 
   /**
@@ -189,7 +189,7 @@ export class Bridge {
     const found = links.find(({ name }) => name === this.#options.bridge);
     if (found === undefined) return false;
     const { name: bridge, up } = found;
-    const options = repairsOf(found);
+    const options = bridgeOptionRepairs(found);
     if (up && options.length === 0) return false;
     if (!up)
       log.warn('bridge was brought down by another program; bringing it back up', { bridge });
@@ -211,7 +211,7 @@ export class Bridge {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
     const { bridge } = this.#options;
-    const lost = links.filter(isOrphan);
+    const lost = links.filter(isDetachedWorkloadPort);
     if (lost.length === 0) return false;
     const ports = lost.map(({ name }) => name).join(' ');
     log.warn(
@@ -220,7 +220,7 @@ export class Bridge {
     );
     ip.change(
       netns.host,
-      lost.map((link) => adoptionOf(link, bridge)),
+      lost.map((link) => reattachPortChange(link, bridge)),
     );
     return true;
   }
@@ -229,7 +229,7 @@ export class Bridge {
    * Raises a warning if hairpin mode is enabled on the overlay port. The administrator must fix
    * this.
    */
-  reportFaults(links: readonly LinkState[]): void {
+  checkHairpin(links: readonly LinkState[]): void {
     const { tapName } = this.#options;
     const port = this.#kernelPort ?? tapName;
     const hairpin = links.some((link) => link.name === port && link.hairpin);

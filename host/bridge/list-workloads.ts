@@ -6,9 +6,9 @@
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
-import { errorText, isShortage } from '../../core/errors.js';
+import { errorText, isResourceExhaustion } from '../../core/errors.js';
 import { formatCidr } from '../../core/ip.js';
-import type { HostModules, KnownNetns, NetnsHandle } from '../linux/host-modules.js';
+import type { HostDeps, KnownNetns, NetnsHandle } from '../linux/host-modules.js';
 import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
 import type { Bridge } from './bridge.js';
 
@@ -25,11 +25,11 @@ interface Match {
   readonly link: LinkState;
 }
 
-export class Attachments {
+export class AttachmentScanner {
   readonly #bridge: Pick<Bridge, 'require'>;
-  readonly #deps: HostModules;
+  readonly #deps: HostDeps;
 
-  constructor(bridge: Pick<Bridge, 'require'>, deps: HostModules) {
+  constructor(bridge: Pick<Bridge, 'require'>, deps: HostDeps) {
     this.#bridge = bridge;
     this.#deps = deps;
   }
@@ -60,7 +60,7 @@ export class Attachments {
    * large.
    * @param previousMtu The bridge's previous MTU, or null if it has not changed.
    */
-  async followMtu(previousMtu: number | null): Promise<void> {
+  async syncMtu(previousMtu: number | null): Promise<void> {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
     const { bridge, links } = this.#bridge.require();
@@ -150,7 +150,7 @@ export class Attachments {
       await work(handle);
       return true;
     } catch (error) {
-      if (isShortage(error)) throw error;
+      if (isResourceExhaustion(error)) throw error;
       log.debug('failed to inspect workload namespace', {
         target: known.target,
         error: errorText(error),

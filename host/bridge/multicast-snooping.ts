@@ -22,27 +22,27 @@ import type { LinkState } from '../linux/link-state.js';
  */
 const PAUSE_MS = 300_000;
 
-type Port = Pick<LinkState, 'name' | 'alias' | 'master' | 'getsAllGroups'>;
+type Port = Pick<LinkState, 'name' | 'alias' | 'master' | 'isMulticastRouter'>;
 
 export class MulticastSnooping {
   #offSinceMs: number | null = null;
   /** Whether the bridge has containers that were attached by Weave Net 2. */
-  hasOriginals = false;
+  hasLegacyContainers = false;
 
   /**
    * Returns the changes needed to keep snooping working. Call this every few seconds with all of
    * the host's links.
    */
-  review(
+  planRepairs(
     { name, multicastSnooping }: Pick<LinkState, 'name' | 'multicastSnooping'>,
     links: readonly Port[],
     nowMs: number,
   ): IpChange[] {
     const ports = links.filter(({ master }) => master === name);
-    this.hasOriginals = ports.some(isLegacyPort);
+    this.hasLegacyContainers = ports.some(isLegacyPort);
     const changes: IpChange[] = ports
-      .filter((port) => !port.getsAllGroups && needsAllGroups(port))
-      .map((port) => ({ setLink: port.name, getsAllGroups: true }));
+      .filter((port) => !port.isMulticastRouter && needsAllGroups(port))
+      .map((port) => ({ setLink: port.name, isMulticastRouter: true }));
     this.#offSinceMs = multicastSnooping ? null : (this.#offSinceMs ?? nowMs);
     if (this.#offSinceMs !== null && nowMs - this.#offSinceMs >= PAUSE_MS) {
       changes.push({ setBridge: name, snoopsMulticast: true });

@@ -9,7 +9,7 @@ import { type Cidr, isIpv6 } from '../../core/ip.js';
  * advertisements from the overlay. Source: docs/reference/host-network.md 5.
  * @param addresses The addresses that will be assigned to the interface.
  */
-export function neighbourSettings(
+export function neighbourSysctls(
   interfaceName: string,
   addresses: readonly Cidr[] = [],
 ): [key: string, value: string][] {
@@ -72,7 +72,7 @@ function neighbourLimits(
 /**
  * Returns the neighbour table limits that need raising. Each entry in use costs about 512 bytes.
  */
-export const roomForNeighbours = (read: (key: string) => string | null) =>
+export const raisedNeighbourLimits = (read: (key: string) => string | null) =>
   neighbourLimits(read, (current, increase) =>
     current >= increase - 1 ? null : current + increase,
   );
@@ -81,7 +81,7 @@ export const roomForNeighbours = (read: (key: string) => string | null) =>
  * Returns the limits as they were before `raisedNeighbourLimits` was applied. Raised limits are
  * recognisable because they are odd, whereas administrators and distributions choose even values.
  */
-export const formerNeighbourLimits = (read: (key: string) => string | null) =>
+export const restoredNeighbourLimits = (read: (key: string) => string | null) =>
   neighbourLimits(read, (current, increase) =>
     current % 2 === 1 && current > increase && current < 2 * increase ? current - increase : null,
   );
@@ -93,7 +93,7 @@ function noRouterAdvertisements(interfaceName: string): [key: string, value: str
 /**
  * Returns the sysctls that stop a bridge port from sending its own IPv6 packets into the overlay.
  */
-export function portSettings(interfaceName: string): [key: string, value: string][] {
+export function bridgePortSysctls(interfaceName: string): [key: string, value: string][] {
   return [
     noRouterAdvertisements(interfaceName),
     [`net/ipv6/conf/${interfaceName}/disable_ipv6`, '1'],

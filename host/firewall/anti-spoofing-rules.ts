@@ -29,14 +29,14 @@ import {
   WORKLOAD_PORT_GROUP,
 } from '../linux/interface-names.js';
 import {
-  elementsOf,
-  nameElement,
+  encodePortElement,
+  formatPortElement,
   type PodPort,
   type PortElement,
-  textOf,
-  toKernel,
+  podPortElements,
+  portNameElement,
 } from './port-elements.js';
-import { LOOPED_LIMIT, PORT_LIMITS, type PortLimits } from './traffic-limit.js';
+import { LOOPED_PORT_FRAMES_PER_SECOND, PORT_LIMITS, type PortLimits } from './traffic-limit.js';
 /**
  * The loop detection probe sent by workloads/vms/bridge-loop-watch.ts. `to` is a locally
  * administered multicast address.
@@ -130,7 +130,7 @@ const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
  */
 const FROM_WORKLOAD = 'iif . ether saddr @sources accept';
 
-const WITHIN_NIC_RATE = `update @card-rates { iifname limit rate ${NIC_UPDATE_RATE} }`;
+const WITHIN_NIC_RATE = `update @nic-rates { iifname limit rate ${NIC_UPDATE_RATE} }`;
 
 /** Returns a rule that clamps the TCP MSS. A smaller MSS is left unchanged. */
 const clampMssRule = (etherType: string, bytes: number): string =>
@@ -163,7 +163,7 @@ const buildChains = (
     'meta protocol ip6 frag frag-off 0 goto ipv6-router',
   ],
   flood: ['update @flood { iifname counter }', 'drop'],
-  'group-flood': ['update @group-flood { iifname counter }', 'drop'],
+  'multicast-flood': ['update @multicast-flood { iifname counter }', 'drop'],
   // A pod may only send ICMP errors about packets addressed to itself. A forged error would bypass
   // network policies as "related" traffic, and could lower the path MTU of another connection.
   // Errors that are truncated before the inner destination address are dropped too.
@@ -214,14 +214,14 @@ const buildChains = (
     `ether daddr ${LOOP_PROBE.to} drop`,
     // Unicast frames loop too. Frames addressed to this host are exempt, so that it stays
     // reachable.
-    `iifname @looped ether daddr != ${mac} jump in-loop`,
+    `iifname @looped ether daddr != ${mac} jump looped-port`,
     HIDE_QUERIES,
     `meta pkttype 1-2 ${rateLimitRule('broadcasts', limits)}`,
     'jump segments',
     'accept',
   ],
-  'in-loop': [
-    `update @loop-frames { iifname limit rate over ${LOOPED_LIMIT}/second burst 100 packets } ` +
+  'looped-port': [
+    `update @loop-frames { iifname limit rate over ${LOOPED_PORT_FRAMES_PER_SECOND}/second burst 100 packets } ` +
       'goto flood',
   ],
   segments: [
@@ -254,9 +254,9 @@ const buildChains = (
   ],
   'group-traffic': [
     HIDE_QUERIES,
-    `${IS_SNOOPED} ${rateLimitRule('multicasts', limits, 'group-flood')}`,
+    `${IS_SNOOPED} ${rateLimitRule('multicasts', limits, 'multicast-flood')}`,
     `${IS_SNOOPED} return`,
-    `meta pkttype 2 ${rateLimitRule('broadcasts', limits, 'group-flood')}`,
+    `meta pkttype 2 ${rateLimitRule('broadcasts', limits, 'multicast-flood')}`,
     `meta pkttype 1 ${rateLimitRule('broadcasts', limits)}`,
   ],
   queries: HIDDEN_QUERIES,
@@ -304,7 +304,7 @@ const SETS: Readonly<Record<string, string>> = {
     `timeout ${SOURCE_LIFETIME};`,
   // The MAC and IPv4 addresses recently seen on each external port.
   nics: `type ifname . ether_addr . ipv4_addr; size ${MAX_NICS}; flags dynamic,timeout; timeout 10s;`,
-  'card-rates': dynamicPortSet(SOURCE_LIFETIME),
+  'nic-rates': dynamicPortSet(SOURCE_LIFETIME),
   looped: dynamicPortSet(LOOPED_LIFETIME),
   'loop-frames': dynamicPortSet(SOURCE_LIFETIME),
   broadcasts: dynamicPortSet(SOURCE_LIFETIME),
@@ -312,7 +312,7 @@ const SETS: Readonly<Record<string, string>> = {
   'new-sources': dynamicPortSet(SOURCE_LIFETIME),
   unknown: dynamicPortSet(COUNTER_LIFETIME),
   flood: dynamicPortSet(COUNTER_LIFETIME),
-  'group-flood': dynamicPortSet(COUNTER_LIFETIME),
+  'multicast-flood': dynamicPortSet(COUNTER_LIFETIME),
   routers: dynamicPortSet(COUNTER_LIFETIME),
   closed: 'type ifname; flags timeout;',
   blocked: dynamicPortSet(COUNTER_LIFETIME),
@@ -334,26 +334,26 @@ const OLD_CHAINS: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** The bridge properties that the rules depend on. */
-export interface GuardedBridge {
+export interface BridgeSnapshot {
   readonly mtu: number;
   /** Names of the bridge ports that the router did not create. */
-  readonly otherPorts: readonly string[];
+  readonly externalPorts: readonly string[];
   /** Whether any of `otherPorts` is a NIC, VLAN or bond rather than a VM. */
   readonly hasNetworks: boolean;
   readonly mac: string;
 }
 
-export const EMPTY_BRIDGE: GuardedBridge = {
+export const EMPTY_BRIDGE: BridgeSnapshot = {
   mtu: DEFAULT_MTU,
   mac: '00:00:00:00:00:00',
-  otherPorts: [],
+  externalPorts: [],
   hasNetworks: false,
 };
 
 /** The desired state of the table. */
 export interface PortRules {
   readonly ports: readonly PodPort[];
-  readonly bridge: GuardedBridge;
+  readonly bridge: BridgeSnapshot;
   /**
    * Whether any port is closed, either pending its network policies or for exceeding a traffic
    * limit.
@@ -368,7 +368,7 @@ export interface PortRules {
 }
 
 /** Returns an `nft` script that recreates the table in a single transaction. */
-export function portRuleset(rules: PortRules, limits: PortLimits = PORT_LIMITS): string {
+export function renderPortRuleset(rules: PortRules, limits: PortLimits = PORT_LIMITS): string {
   const { hasClosed, isOldNft } = rules;
   const table = `bridge ${PORT_TABLE}`;
   const sets = Object.entries(SETS).filter(([name]) => !isOldNft || !ICMP_SETS.includes(name));
@@ -378,7 +378,7 @@ export function portRuleset(rules: PortRules, limits: PortLimits = PORT_LIMITS):
   });
   const elements = new Map<string, string[]>();
   for (const element of allElements(rules)) {
-    elements.set(element.set, [...(elements.get(element.set) ?? []), textOf(element)]);
+    elements.set(element.set, [...(elements.get(element.set) ?? []), formatPortElement(element)]);
   }
   const lines = [
     ...[`add table ${table}`, `delete table ${table}`, `add table ${table}`],
@@ -404,9 +404,9 @@ export function portRuleset(rules: PortRules, limits: PortLimits = PORT_LIMITS):
  * returned as set elements to be sent over netlink, so that starting a pod does not wait for an
  * `nft` process.
  */
-export function portChange(before: PortRules, after: PortRules): string | ElementChange | null {
+export function diffPortRules(before: PortRules, after: PortRules): string | ElementChange | null {
   const ruleInputs = ({ bridge, isOldNft }: PortRules) => `${bridge.mtu} ${bridge.mac} ${isOldNft}`;
-  if (ruleInputs(before) !== ruleInputs(after)) return portRuleset(after);
+  if (ruleInputs(before) !== ruleInputs(after)) return renderPortRuleset(after);
   // Unchanged ports keep their object identity, so they can be skipped cheaply.
   const [had, has] = [new Set(before.ports), new Set(after.ports)];
   const old = keyed({ ...before, ports: before.ports.filter((port) => !has.has(port)) });
@@ -425,16 +425,19 @@ export function portChange(before: PortRules, after: PortRules): string | Elemen
 
 const keyed = (rules: PortRules): Map<string, SetElement> =>
   new Map(
-    allElements(rules).map((element) => [`${element.set} ${textOf(element)}`, toKernel(element)]),
+    allElements(rules).map((element) => [
+      `${element.set} ${formatPortElement(element)}`,
+      encodePortElement(element),
+    ]),
   );
 
 const allElements = ({ ports, bridge, isOldNft }: PortRules): PortElement[] => [
-  ...ports.flatMap(elementsOf).filter(({ set }) => !isOldNft || !ICMP_SETS.includes(set)),
-  ...bridge.otherPorts.map((port) => nameElement('others', port)),
+  ...ports.flatMap(podPortElements).filter(({ set }) => !isOldNft || !ICMP_SETS.includes(set)),
+  ...bridge.externalPorts.map((port) => portNameElement('others', port)),
 ];
 
 /** Returns a set element that closes the port for `timeoutMs`. */
-export const penalty = (port: string, timeoutMs: number): SetElement => ({
-  ...toKernel(nameElement('closed', port)),
+export const temporaryBlockElement = (port: string, timeoutMs: number): SetElement => ({
+  ...encodePortElement(portNameElement('closed', port)),
   timeoutMs,
 });

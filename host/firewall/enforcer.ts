@@ -15,12 +15,12 @@
  * tables, which is recorded at the first check after each transaction. Until it has been recorded,
  * any change notification triggers a repair.
  */
-import { earliest, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { ElementChange } from '../linux/host-modules.js';
 
 /** Pure functions that turn a state into nftables rules. `State` is opaque to the enforcer. */
-export interface Rules<State> {
+export interface RuleCompiler<State> {
   /**
    * Returns the state to enforce until the complete state is known. It is only used if no previous
    * run left tables behind.
@@ -93,8 +93,8 @@ interface Reading {
   readonly noticedMs: number;
 }
 
-export class Enforcer<State> {
-  readonly #rules: Rules<State>;
+export class RuleEnforcer<State> {
+  readonly #rules: RuleCompiler<State>;
   readonly #observer: RulesObserver<State>;
   readonly #gatherMs: number;
   #phase: 'starting' | 'waiting' | 'enforcing' = 'starting';
@@ -121,7 +121,7 @@ export class Enforcer<State> {
   #lastRepairMs = Number.NEGATIVE_INFINITY;
 
   /** @param gatherMs How long to wait for further changes before starting a transaction. */
-  constructor(rules: Rules<State>, observer: RulesObserver<State>, gatherMs: number) {
+  constructor(rules: RuleCompiler<State>, observer: RulesObserver<State>, gatherMs: number) {
     this.#rules = rules;
     this.#observer = observer;
     this.#gatherMs = gatherMs;
@@ -142,7 +142,7 @@ export class Enforcer<State> {
   }
 
   /** The error from the last transaction, or null if it succeeded. */
-  get fault(): unknown {
+  get lastError(): unknown {
     return this.#lastError;
   }
 
@@ -177,7 +177,7 @@ export class Enforcer<State> {
   }
 
   /** Records that another process changed the tables, or that change notifications were lost. */
-  handleTouched(nowMs: number): void {
+  handleExternalChange(nowMs: number): void {
     this.#touchedMs ??= nowMs;
   }
 
@@ -234,8 +234,8 @@ export class Enforcer<State> {
     const changeMs = this.#changedMs === null ? null : this.#changedMs + this.#gatherMs;
     // Skip the check if the tables are about to be replaced.
     const isUnknown = this.#kernel === null && changeMs !== null;
-    return earliest(
-      earliest(wait(this.#touchedMs, 'touched'), wait(changeMs, 'change')),
+    return earliestTimeout(
+      earliestTimeout(wait(this.#touchedMs, 'touched'), wait(changeMs, 'change')),
       isUnknown ? null : wait(this.#checkMs, 'check'),
     );
   }

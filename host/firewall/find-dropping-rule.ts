@@ -4,13 +4,13 @@
  * normally discarded after the last chain.
  */
 import { PROBE_TABLE } from '../../api/host-resources.js';
-import type { PacketQuestion, PacketRefusal, PacketVerdict } from '../../api/packet-filter.js';
+import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../api/packet-filter.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import {
   cidrContains,
   type Family,
-  familyOf,
   type Ip,
+  ipFamily,
   isLinkLocal,
   networkOf,
   parseCidr,
@@ -18,18 +18,18 @@ import {
 } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
 import type { TraceStep } from '../../core/nftables.js';
-import type { HostModules } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-modules.js';
 import type { Attachment, LinkState } from '../linux/link-state.js';
 import {
-  answerTo,
-  type Flow,
+  corruptTcpChecksum,
   LAST_CHAINS,
+  type ProbeFlow,
   ProbeId,
+  packetSourceAddress,
   probePacket,
   probeRules,
   removeProbeRules,
-  senderOf,
-  spoilChecksum,
+  replyFlow,
 } from './probe-packet.js';
 
 /** The point at which a probe packet is injected. */
@@ -51,7 +51,7 @@ const BRIDGE_FILTERS: Readonly<Record<Family, string>> = {
   6: 'net/bridge/bridge-nf-call-ip6tables',
 };
 
-export interface Surroundings {
+export interface HostTopology {
   readonly bridge: string;
   readonly links: readonly LinkState[];
   readonly workloads: readonly Attachment[];
@@ -61,10 +61,10 @@ export interface Surroundings {
  * Traces a probe for each query through the firewall, and returns the verdicts.
  * @throws {RequestError} `packet-filter-unknown` if the kernel cannot trace packets.
  */
-export async function askPacketFilter(
-  queries: readonly PacketQuestion[],
-  topology: Surroundings,
-  deps: HostModules,
+export async function probeFirewall(
+  queries: readonly ProbePacket[],
+  topology: HostTopology,
+  deps: HostDeps,
 ): Promise<PacketVerdict[]> {
   const { nft, netns } = deps;
   const verdicts: PacketVerdict[] = [];
@@ -81,19 +81,19 @@ export async function askPacketFilter(
   return verdicts;
 }
 
-const queryFamily = ({ from, to }: PacketQuestion): Family =>
-  familyOf(parseIp(from ?? to ?? '127.0.0.1'));
+const queryFamily = ({ from, to }: ProbePacket): Family =>
+  ipFamily(parseIp(from ?? to ?? '127.0.0.1'));
 
 async function probe(
-  query: PacketQuestion,
-  topology: Surroundings,
-  deps: HostModules,
+  query: ProbePacket,
+  topology: HostTopology,
+  deps: HostDeps,
 ): Promise<PacketVerdict> {
   const { protocol } = query;
   const host = new Host(topology, deps);
   const from = host.addressFor(query.from, query.to);
   const to = host.addressFor(query.to, query.from);
-  const flow: Flow = { ...query, from, to };
+  const flow: ProbeFlow = { ...query, from, to };
   const entry = host.entryOf(flow);
   if (entry === 'unfiltered') return { refusal: null, source: from };
   // There is no route to the source, so the firewall is not to blame.
@@ -109,19 +109,19 @@ async function probe(
   const first = probePacket(flow, ProbeId.leaves);
   // Corrupt the checksum so that the remote host ignores the probe. Its reply would race with the
   // simulated reply.
-  if (entry.device === null) spoilChecksum(first);
+  if (entry.device === null) corruptTcpChecksum(first);
   const request = await follow(entry, first, deps);
   if (request.end === null) return toVerdict(request, false, deps);
-  const answer = probePacket(answerTo(request.end, protocol), ProbeId.stops, true);
+  const answer = probePacket(replyFlow(request.end, protocol), ProbeId.stops, true);
   const back = await follow({ device: outer.name, destination: outer.mac }, answer, deps);
   return back.end === null ? toVerdict(back, true, deps) : toVerdict(request, false, deps);
 }
 
 class Host {
-  readonly #topology: Surroundings;
-  readonly #deps: HostModules;
+  readonly #topology: HostTopology;
+  readonly #deps: HostDeps;
 
-  constructor(topology: Surroundings, deps: HostModules) {
+  constructor(topology: HostTopology, deps: HostDeps) {
     this.#topology = topology;
     this.#deps = deps;
   }
@@ -134,7 +134,7 @@ class Host {
     if (text !== null) return parseIp(text);
     const address = parseIp(other ?? '127.0.0.1');
     const own = this.linkTo(address)?.addresses.map((one) => one.address) ?? [];
-    const ofFamily = own.filter((ip) => familyOf(ip) === familyOf(address));
+    const ofFamily = own.filter((ip) => ipFamily(ip) === ipFamily(address));
     const global = ofFamily.find((ip) => !isLinkLocal({ address: ip }));
     return global ?? ofFamily[0] ?? address;
   }
@@ -142,7 +142,7 @@ class Host {
   /** Returns the egress interface for an address. */
   linkTo(address: Ip): LinkState | undefined {
     const { ip, netns } = this.#deps;
-    const name = ip.deviceTo(netns.host, address);
+    const name = ip.egressDevice(netns.host, address);
     return this.#topology.links.find((link) => link.name === name);
   }
 
@@ -155,7 +155,7 @@ class Host {
    * Returns where to inject a flow's packets. Returns `unfiltered` if they bypass the firewall, or
    * null if there is no route to their source.
    */
-  entryOf({ from, to }: Flow): InjectionPoint | 'unfiltered' | null {
+  entryOf({ from, to }: ProbeFlow): InjectionPoint | 'unfiltered' | null {
     if (this.has(from)) return { device: null, destination: '' };
     const { bridge, links, workloads } = this.#topology;
     const receiver = workloads.find(({ cidrs }) => cidrs.some((one) => hasAddress(one, to)));
@@ -169,7 +169,7 @@ class Host {
     const { sysctl, netns } = this.#deps;
     const isFiltered =
       links.find(({ name }) => name === bridge)?.filtersPackets === true ||
-      sysctl.read(netns.host, BRIDGE_FILTERS[familyOf(to)]) === '1';
+      sysctl.read(netns.host, BRIDGE_FILTERS[ipFamily(to)]) === '1';
     if (!isFiltered) return 'unfiltered';
     // A packet that is not from a local workload arrives through the overlay port.
     const uplink = links.find(({ master, kind }) => master === bridge && kind !== 'veth');
@@ -195,7 +195,7 @@ interface TraceResult {
 async function follow(
   { device, destination, source = PLACEHOLDER_MAC }: InjectionPoint,
   packet: Uint8Array,
-  { packets, netns }: HostModules,
+  { packets, netns }: HostDeps,
 ): Promise<TraceResult> {
   const isProbeStep = ({ table }: TraceStep): boolean => table === PROBE_TABLE;
   const endOf = (steps: readonly TraceStep[]): TraceResult => {
@@ -211,7 +211,7 @@ async function follow(
     return { end: last?.packet ?? null, refusedBy, isRouted: first?.isRouted === true };
   };
   const bytes = device === null ? packet : frameFor(destination, source, packet);
-  const steps = await packets.follow(netns.host, { bytes, device }, (soFar) => {
+  const steps = await packets.trace(netns.host, { bytes, device }, (soFar) => {
     const { end, refusedBy } = endOf(soFar);
     return end !== null || refusedBy !== null;
   });
@@ -230,13 +230,13 @@ function frameFor(destination: string, source: string, packet: Uint8Array): Uint
 async function toVerdict(
   { end, refusedBy, isRouted }: TraceResult,
   isAnswer: boolean,
-  { nft, netns }: HostModules,
+  { nft, netns }: HostDeps,
 ): Promise<PacketVerdict> {
-  if (end !== null) return { refusal: null, source: senderOf(end) };
+  if (end !== null) return { refusal: null, source: packetSourceAddress(end) };
   if (refusedBy === null) {
-    return { refusal: { isAnswer, chain: null, rule: null, isRouted }, source: null };
+    return { refusal: { isReply: isAnswer, chain: null, rule: null, isRouted }, source: null };
   }
   const place = await nft.describeRule(netns.host, refusedBy);
-  const refusal: PacketRefusal = { isAnswer, ...place, isRouted };
+  const refusal: FirewallDrop = { isReply: isAnswer, ...place, isRouted };
   return { refusal, source: null };
 }

@@ -9,7 +9,7 @@ import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { ListedChain, ListedRule } from '../../core/nftables.js';
 import type { LinkState } from '../linux/link-state.js';
 
-export interface ChainPlace {
+export interface ForeignChainRef {
   /** The chain's full name as written in `nft` scripts: `family table chain`. */
   readonly key: string;
   readonly family: 'ip' | 'ip6' | 'inet';
@@ -18,17 +18,17 @@ export interface ChainPlace {
 }
 
 /** Another program's base chain that filters forwarded or incoming packets. */
-export interface ForeignChain extends ChainPlace {
+export interface ForeignChain extends ForeignChainRef {
   readonly hook: 'prerouting' | 'forward' | 'input';
   readonly dropsByDefault: boolean;
 }
 
-export interface Allowance {
+export interface AcceptRuleConfig {
   readonly bridge: string;
   /** The bridge's MAC address, in colon-separated form. */
   readonly bridgeMac: string;
   /** The interfaces on which DNS queries from workloads and containers arrive. */
-  readonly askers: readonly string[];
+  readonly dnsInterfaces: readonly string[];
   /** The exposed IPv4 and IPv6 networks, in CIDR notation. */
   readonly networks: readonly string[];
   /** The port of the local DNS server, or null if DNS is disabled. */
@@ -43,7 +43,7 @@ const MAX_DOCKER_BRIDGES = 64;
  * bridges.
  * @param dockerBridges The value of `--docker-bridge`.
  */
-export function askersAmong(
+export function dnsClientInterfaces(
   links: readonly Pick<LinkState, 'name' | 'kind'>[],
   bridge: string,
   dockerBridges: readonly string[],
@@ -73,7 +73,7 @@ const PLAIN_NAME = /^[A-Za-z_][\w./-]*$/;
  * Returns a reference to the chain, or null if its family is unsupported or its name would need
  * quoting.
  */
-export function placeOf({ family: number, table, name }: ListedChain): ChainPlace | null {
+export function toChainRef({ family: number, table, name }: ListedChain): ForeignChainRef | null {
   const family = FAMILIES.get(number as 1);
   if (family === undefined || !PLAIN_NAME.test(table) || !PLAIN_NAME.test(name)) return null;
   return { key: `${family} ${table} ${name}`, family, table, name };
@@ -81,7 +81,7 @@ export function placeOf({ family: number, table, name }: ListedChain): ChainPlac
 
 export function foreignChains(chains: readonly ListedChain[]): ForeignChain[] {
   return chains.flatMap((chain) => {
-    const [place, hook] = [placeOf(chain), HOOKS.get(chain.hook?.number as 1)];
+    const [place, hook] = [toChainRef(chain), HOOKS.get(chain.hook?.number as 1)];
     if (place === null || hook === undefined || chain.hook?.type !== 'filter') return [];
     if (place.family !== 'inet' && place.table === NFT_TABLE) return [];
     return [{ ...place, hook, dropsByDefault: chain.hook.dropsByDefault }];
@@ -122,7 +122,7 @@ const REFUSAL = /^(drop|reject|REJECT)$/;
 
 const POSTROUTING = 4;
 
-export const replacesSources = ({ table, hook }: ListedChain): boolean =>
+export const isForeignSnatChain = ({ table, hook }: ListedChain): boolean =>
   table !== NFT_TABLE && hook?.type === 'nat' && hook.number === POSTROUTING;
 
 /**
@@ -130,8 +130,11 @@ export const replacesSources = ({ table, hook }: ListedChain): boolean =>
  * itself only gets a jump to it. Rules are identified by chain name because many tools lose
  * comments when they save and restore rules.
  */
-export function ownChain(bridge: string, { family, table, name }: ForeignChain): ChainPlace {
-  const own = `${ownPrefix(bridge)}${name}`;
+export function acceptChainFor(
+  bridge: string,
+  { family, table, name }: ForeignChain,
+): ForeignChainRef {
+  const own = `${acceptChainPrefix(bridge)}${name}`;
   return { key: `${family} ${table} ${own}`, family, table, name: own };
 }
 
@@ -139,10 +142,10 @@ export function ownChain(bridge: string, { family, table, name }: ForeignChain):
  * Returns the name prefix of the router's chains. It is unambiguous because interface names cannot
  * contain a slash.
  */
-export const ownPrefix = (bridge: string): string => `${bridge}/`;
+export const acceptChainPrefix = (bridge: string): string => `${bridge}/`;
 
 /** Returns a predicate that matches rules that jump to the named chain. */
-export const leadsTo =
+export const jumpsTo =
   (chain: string) =>
   ({ steps }: ListedRule): boolean =>
     steps.includes(`jump ${chain}`);
@@ -155,7 +158,7 @@ const LEGACY_POLICY_JUMP = /^jump WEAVE-NPC(-EGRESS)?$/;
  * traffic. Weave Net 2 leaves these rules behind when it exits, and they block workloads that are
  * created later.
  */
-export function originalPolicyRules(rules: readonly ListedRule[], bridge: string): ListedRule[] {
+export function legacyPolicyRules(rules: readonly ListedRule[], bridge: string): ListedRule[] {
   const policyJumps = rules.filter(({ steps }) =>
     steps.some((step) => LEGACY_POLICY_JUMP.test(step)),
   );
@@ -168,7 +171,7 @@ export function originalPolicyRules(rules: readonly ListedRule[], bridge: string
 }
 
 /** Returns a string that is equal for equal rule lists. Handles and counters are ignored. */
-export const fingerprint = (rules: readonly ListedRule[]): string =>
+export const fingerprintRules = (rules: readonly ListedRule[]): string =>
   rules.map(({ digest }) => digest).join();
 
 /**
@@ -193,14 +196,14 @@ export const lastGuard = (rules: readonly ListedRule[]): number | null =>
  * Returns whether there is exactly one jump to `chain`, and it is reachable and follows all guard
  * jumps.
  */
-export function isInPlace(rules: readonly ListedRule[], chain: string): boolean {
-  const [first, ...others] = rules.filter(leadsTo(chain));
+export function isJumpInPlace(rules: readonly ListedRule[], chain: string): boolean {
+  const [first, ...others] = rules.filter(jumpsTo(chain));
   const end = reachableRules(rules).findLastIndex((rule) => rule === first || isGuard(rule));
   return first !== undefined && others.length === 0 && rules[end] === first;
 }
 
 /** Returns a script that deletes the rules. The script fails if any of them no longer exists. */
-export const deletionScript = ({ key }: ChainPlace, rules: readonly ListedRule[]): string =>
+export const deletionScript = ({ key }: ForeignChainRef, rules: readonly ListedRule[]): string =>
   rules.map(({ handle }) => `delete rule ${key} handle ${handle}\n`).join('');
 
 /**
@@ -209,14 +212,14 @@ export const deletionScript = ({ key }: ChainPlace, rules: readonly ListedRule[]
  * @param guard The handle from `lastGuard`, after which the jump is added. If null, the jump is
  *   inserted at the top.
  */
-export function allowanceScript(
+export function acceptRulesScript(
   chain: ForeignChain,
   jumps: readonly ListedRule[],
-  wanted: Allowance,
+  wanted: AcceptRuleConfig,
   guard: number | null = null,
 ): string {
   const { key } = chain;
-  const { key: own, name } = ownChain(wanted.bridge, chain);
+  const { key: own, name } = acceptChainFor(wanted.bridge, chain);
   const place = guard === null ? `insert rule ${key}` : `add rule ${key} handle ${guard}`;
   const rules = acceptRules(chain, wanted).map((rule) => `add rule ${own} ${rule} accept\n`);
   return (
@@ -225,14 +228,17 @@ export function allowanceScript(
   );
 }
 
-function acceptRules(chain: ForeignChain, wanted: Allowance): string[] {
+function acceptRules(chain: ForeignChain, wanted: AcceptRuleConfig): string[] {
   if (chain.hook === 'input') return inputRules(chain, wanted);
   if (chain.hook === 'forward') return forwardRules(chain, wanted);
   return [`iifname "${wanted.bridge}" ether daddr != ${wanted.bridgeMac}`];
 }
 
 /** Returns whether a default-drop chain needs accept rules for overlay traffic. */
-export function needsRules({ hook, family }: ForeignChain, wanted: Allowance): boolean {
+export function needsAcceptRules(
+  { hook, family }: ForeignChain,
+  wanted: AcceptRuleConfig,
+): boolean {
   const { dnsPort, networks } = wanted;
   if (hook !== 'input') return true;
   // The host receives no DNS queries over IPv6 unless it has an IPv6 overlay address.
@@ -244,9 +250,9 @@ const isIpv6Network = (network: string): boolean => network.includes(':');
 /**
  * Returns the accept rules for an input chain. DNS is the only host service that workloads need.
  */
-function inputRules(chain: ForeignChain, wanted: Allowance): string[] {
-  const { askers, dnsPort } = wanted;
-  if (!needsRules(chain, wanted)) return [];
+function inputRules(chain: ForeignChain, wanted: AcceptRuleConfig): string[] {
+  const { dnsInterfaces: askers, dnsPort } = wanted;
+  if (!needsAcceptRules(chain, wanted)) return [];
   const names = askers.flatMap((device) =>
     ['udp', 'tcp'].map((protocol) => `iifname "${device}" ${protocol} dport ${dnsPort}`),
   );
@@ -258,7 +264,7 @@ function inputRules(chain: ForeignChain, wanted: Allowance): string[] {
   return hasIpv6 && !isIptablesChain(chain) ? [...names, neighbours] : names;
 }
 
-function forwardRules(chain: ForeignChain, { bridge, networks }: Allowance): string[] {
+function forwardRules(chain: ForeignChain, { bridge, networks }: AcceptRuleConfig): string[] {
   // With br_netfilter loaded, bridged frames also traverse the forward hook.
   const bridged = `iifname "${bridge}" oifname "${bridge}"`;
   const ipv6 = chain.family === 'ip' ? [] : networks.filter(isIpv6Network);

@@ -12,25 +12,25 @@
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import { errorText } from '../../core/errors.js';
 import type { ListedChain, ListedRule } from '../../core/nftables.js';
-import type { HostModules, LegacyFilter } from '../linux/host-modules.js';
+import type { HostDeps, IptablesLegacyFilter } from '../linux/host-modules.js';
 import type { LinkState } from '../linux/link-state.js';
 import {
-  type Allowance,
-  allowanceScript,
-  askersAmong,
+  type AcceptRuleConfig,
+  acceptChainFor,
+  acceptRulesScript,
   deletionScript,
+  dnsClientInterfaces,
   type ForeignChain,
-  fingerprint,
+  fingerprintRules,
   foreignChains,
-  isInPlace,
+  isForeignSnatChain,
+  isJumpInPlace,
+  jumpsTo,
   lastGuard,
-  leadsTo,
-  needsRules,
-  originalPolicyRules,
-  ownChain,
-  placeOf,
+  legacyPolicyRules,
+  needsAcceptRules,
   refusesByDefault,
-  replacesSources,
+  toChainRef,
 } from './foreign-chain-scripts.js';
 
 /** Maximum number of foreign chains to manage. A typical host has only a few. */
@@ -41,14 +41,14 @@ export class ForeignChains {
   readonly #dockerBridges: readonly string[];
   readonly #dnsPort: number | null;
   readonly #expectNpc: boolean;
-  readonly #deps: HostModules;
+  readonly #deps: HostDeps;
   /**
    * The settings last applied to each chain, and the fingerprint of the resulting rules. BOUNDED by
    * MAX_CHAINS.
    */
   readonly #applied = new Map<string, { readonly text: string; readonly fingerprint: string }>();
   #hasNat = false;
-  #legacy: LegacyFilter | null = null;
+  #legacy: IptablesLegacyFilter | null = null;
   /** Whether any input chain has been seen to drop by default, or null before the first check. */
   #wasInputClosed: boolean | null = null;
 
@@ -64,7 +64,7 @@ export class ForeignChains {
       readonly dnsPort: number | null;
       readonly expectNpc: boolean;
     },
-    deps: HostModules,
+    deps: HostDeps,
   ) {
     this.#bridge = bridge;
     this.#dockerBridges = dockerBridges;
@@ -86,11 +86,11 @@ export class ForeignChains {
       dnsPort: this.#dnsPort,
       networks,
       bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
-      askers: askersAmong(links, this.#bridge, this.#dockerBridges),
+      dnsInterfaces: dnsClientInterfaces(links, this.#bridge, this.#dockerBridges),
     };
     const { nft, netns } = this.#deps;
     const listed = nft.listChains(netns.host);
-    this.#hasNat = listed.some(replacesSources);
+    this.#hasNat = listed.some(isForeignSnatChain);
     const chains = managedChains(listed);
     // Keep Weave Net 2's policy rules until the new ones are applied, because they still protect
     // existing pods.
@@ -104,12 +104,14 @@ export class ForeignChains {
     for (const chain of chains) {
       try {
         const rules = nft.readRules(netns.host, chain);
-        const others = rules.filter((rule) => !leadsTo(ownChain(this.#bridge, chain).name)(rule));
+        const others = rules.filter(
+          (rule) => !jumpsTo(acceptChainFor(this.#bridge, chain).name)(rule),
+        );
         const isClosed = refusesByDefault(chain, others);
         if (chain.hook === 'input' && isClosed) isInputClosed = true;
         if (arePoliciesReplaced && (await this.#removeLegacyPolicies(chain, others)))
           repaired = true;
-        const isNeeded = isClosed && needsRules(chain, wanted);
+        const isNeeded = isClosed && needsAcceptRules(chain, wanted);
         const hasChanged = isNeeded
           ? await this.#ensureAcceptRules(chain, rules, wanted)
           : await this.#removeAcceptRules(chain, listed);
@@ -168,7 +170,7 @@ export class ForeignChains {
    * Reads the iptables-legacy filter table, which `nft` can neither list nor modify. Docker sets
    * its `FORWARD` policy to drop on hosts that use legacy iptables, such as Ubuntu 20.04.
    */
-  #readLegacy(warnings: string[]): LegacyFilter | null {
+  #readLegacy(warnings: string[]): IptablesLegacyFilter | null {
     const { netns } = this.#deps;
     try {
       return netns.legacyFilter(netns.host);
@@ -183,7 +185,12 @@ export class ForeignChains {
    * Returns warnings about iptables-legacy rules that drop workload traffic, with the commands that
    * fix them.
    */
-  #legacyWarnings({ dropsForwarded, acceptedFrom, droppedTo, ...input }: LegacyFilter): string[] {
+  #legacyWarnings({
+    dropsForwarded,
+    acceptedFrom,
+    droppedTo,
+    ...input
+  }: IptablesLegacyFilter): string[] {
     const bridge = this.#bridge;
     if (droppedTo.has(bridge)) {
       return [
@@ -217,7 +224,7 @@ export class ForeignChains {
   async #removeLegacyPolicies(chain: ForeignChain, rules: readonly ListedRule[]): Promise<boolean> {
     const { nft, netns } = this.#deps;
     const { log } = this.#deps.env;
-    const legacyRules = originalPolicyRules(rules, this.#bridge);
+    const legacyRules = legacyPolicyRules(rules, this.#bridge);
     if (legacyRules.length === 0) return false;
     await nft.apply(netns.host, deletionScript(chain, legacyRules));
     const text = 'removed Weave Net 2 network policy rules that would block new workloads';
@@ -229,18 +236,18 @@ export class ForeignChains {
   async #ensureAcceptRules(
     chain: ForeignChain,
     rules: readonly ListedRule[],
-    wanted: Allowance,
+    wanted: AcceptRuleConfig,
   ): Promise<boolean> {
     const { nft, netns } = this.#deps;
     const { log } = this.#deps.env;
-    const own = ownChain(this.#bridge, chain);
-    const read = (): string => fingerprint(nft.readRules(netns.host, own));
+    const own = acceptChainFor(this.#bridge, chain);
+    const read = (): string => fingerprintRules(nft.readRules(netns.host, own));
     const text = JSON.stringify(wanted);
     const applied = this.#applied.get(chain.key);
     const isSame = applied?.text === text;
-    if (isSame && isInPlace(rules, own.name) && applied.fingerprint === read()) return false;
-    const jumps = rules.filter(leadsTo(own.name));
-    await nft.apply(netns.host, allowanceScript(chain, jumps, wanted, lastGuard(rules)));
+    if (isSame && isJumpInPlace(rules, own.name) && applied.fingerprint === read()) return false;
+    const jumps = rules.filter(jumpsTo(own.name));
+    await nft.apply(netns.host, acceptRulesScript(chain, jumps, wanted, lastGuard(rules)));
     this.#applied.set(chain.key, { text, fingerprint: read() });
     if (applied === undefined || isSame) {
       const added = 'chain drops packets by default; added accept rules for workloads';
@@ -253,28 +260,28 @@ export class ForeignChains {
    * Removes the accept rules for a chain that no longer needs them. Returns whether there were any.
    */
   async #removeAcceptRules(chain: ForeignChain, listed: readonly ListedChain[]): Promise<boolean> {
-    const { key } = ownChain(this.#bridge, chain);
+    const { key } = acceptChainFor(this.#bridge, chain);
     this.#applied.delete(chain.key);
-    const own = listed.find((one) => placeOf(one)?.key === key);
+    const own = listed.find((one) => toChainRef(one)?.key === key);
     if (own === undefined) return false;
-    await removeOwnChain(own, listed, this.#deps);
+    await removeAcceptChain(own, listed, this.#deps);
     return true;
   }
 }
 
 /** Deletes one of the router's accept chains, along with every jump to it in the same table. */
-export async function removeOwnChain(
+export async function removeAcceptChain(
   own: ListedChain,
   listed: readonly ListedChain[],
-  { nft, netns }: Pick<HostModules, 'nft' | 'netns'>,
+  { nft, netns }: Pick<HostDeps, 'nft' | 'netns'>,
 ): Promise<void> {
   const lines = listed
     .filter(({ family, table }) => family === own.family && table === own.table)
-    .flatMap((chain) => placeOf(chain) ?? [])
+    .flatMap((chain) => toChainRef(chain) ?? [])
     .map((place) => {
-      return deletionScript(place, nft.readRules(netns.host, place).filter(leadsTo(own.name)));
+      return deletionScript(place, nft.readRules(netns.host, place).filter(jumpsTo(own.name)));
     });
-  const key = placeOf(own)?.key;
+  const key = toChainRef(own)?.key;
   await nft.apply(netns.host, `${lines.join('')}flush chain ${key}\ndelete chain ${key}\n`);
 }
 

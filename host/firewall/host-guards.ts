@@ -1,7 +1,7 @@
 /**
  * Firewall rules that block forged ICMP errors and stop local users from impersonating the router.
  */
-import { networkTexts } from '../../core/host-cidr.js';
+import { formatNetworks } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, ipBytes } from '../../core/ip.js';
 import { VXLAN_PRIORITY } from '../../fastdp/kernel/map-layout.js';
 
@@ -19,7 +19,7 @@ const MIN_PATH_MTU = 1280;
  * for TCP, where the kernel validates the sequence number. For IPv6, the kernel enforces this
  * minimum itself. The quoted IP header starts 8 bytes into the ICMP message.
  */
-export function pathGuard(
+export function forgedIcmpRules(
   family: Family,
   neighbours: readonly Ip[],
   fromWorkloads: string,
@@ -50,7 +50,7 @@ export function pathGuard(
  * A packet that the kernel encapsulates in VXLAN keeps the UID of the local process that sent it.
  * Such packets are recognised by a priority value that unprivileged users cannot set.
  */
-export function ownNameGuard(
+export function trustedSubnetEgressRules(
   ip: string,
   subnets: readonly Cidr[],
   meshPort: number,
@@ -59,7 +59,7 @@ export function ownNameGuard(
   if (subnets.length === 0) return [];
   const ports = `udp dport ${meshPort}-${meshPort + 1}`;
   return [
-    'chain own-name {',
+    'chain router-only {',
     `meta priority ${(VXLAN_PRIORITY >>> 16).toString(16)}:0 return`,
     'meta skuid 0 return',
     ...(isTracking ? ['ct direction reply return', 'ct status snat counter drop'] : []),
@@ -67,7 +67,7 @@ export function ownNameGuard(
     '}',
     'chain to-trusted-hosts {',
     'type filter hook postrouting priority 110; policy accept;',
-    ...networkTexts(subnets).map((network) => `${ports} ${ip} daddr ${network} goto own-name`),
+    ...formatNetworks(subnets).map((network) => `${ports} ${ip} daddr ${network} goto router-only`),
     '}',
   ];
 }

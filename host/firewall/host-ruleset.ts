@@ -9,11 +9,11 @@
  */
 
 import { NFT_TABLE } from '../../api/host-resources.js';
-import { MULTICAST_NETWORK, networkTexts } from '../../core/host-cidr.js';
+import { formatNetworks, MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { type Cidr, type Family, type Ip, isIpv6, parseCidr } from '../../core/ip.js';
 import type { MulticastGuard } from '../linux/host-modules.js';
 import type { LinkState } from '../linux/link-state.js';
-import { ownNameGuard, pathGuard } from './host-guards.js';
+import { forgedIcmpRules, trustedSubnetEgressRules } from './host-guards.js';
 
 export interface Exposure {
   readonly cidr: Cidr;
@@ -22,18 +22,18 @@ export interface Exposure {
 }
 
 /** The IPv4 LANs configured with `weave route`. */
-export interface Lans {
+export interface LanNetworks {
   /** LANs for which this host is the gateway. */
   readonly offered: readonly Cidr[];
   /** LANs that are reached through other hosts. */
   readonly reached: readonly Cidr[];
 }
-export const NO_LANS: Lans = { offered: [], reached: [] };
+export const NO_LANS: LanNetworks = { offered: [], reached: [] };
 
 /**
  * Describes the redirect from the port that DNS clients use to the port that the server listens on.
  */
-export interface NameServerPlace {
+export interface DnsRedirect {
   /** The local addresses to which clients send queries. */
   readonly addresses: readonly string[];
   readonly port: number;
@@ -62,8 +62,8 @@ export interface HostRulesetInput {
    * their replies pass through this host anyway. If null, all traffic is masqueraded.
    */
   readonly keepSourcesTo?: readonly string[] | null;
-  readonly nameServer?: NameServerPlace | null;
-  readonly lans?: Lans;
+  readonly nameServer?: DnsRedirect | null;
+  readonly lans?: LanNetworks;
   /** Whether network policies are enforced in the cluster. */
   readonly hasPolicies?: boolean;
   /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
@@ -74,7 +74,7 @@ export interface HostRulesetInput {
    * Whether VXLAN traffic can bypass conntrack, which requires that no firewall relies on tracking
    * it.
    */
-  readonly hasFreeVxlan?: boolean;
+  readonly canUntrackVxlan?: boolean;
   /** The interface that receives most VXLAN traffic from other hosts, or null if there is none. */
   readonly underlay?: Pick<LinkState, 'name' | 'index'> | null;
 }
@@ -114,7 +114,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const { bridge, apiPorts, meshPort, exposures, containerBridges = [], neighbours = [] } = input;
   const { trustedSubnets = [], lans = NO_LANS } = input;
   const keepSourcesTo = input.keepSourcesTo ?? [];
-  const masqueraded = networkTexts(exposures.filter((e) => e.masquerade).map(({ cidr }) => cidr));
+  const masqueraded = formatNetworks(exposures.filter((e) => e.masquerade).map(({ cidr }) => cidr));
   const bridges = [...new Set([bridge, ...DOCKER_BRIDGES, ...containerBridges])];
   const workloads = `{ "${bridges.join('", "')}" }`;
   const fromWorkloads = `iifname ${workloads}`;
@@ -141,7 +141,7 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     ...fastVxlan(family, input, bridges),
     // Block workloads from the mesh ports, where they could join the mesh or impersonate a peer.
     ...toPeers.map((match) => `${match} ${fromWorkloads} goto peers`),
-    ...pathGuard(family, neighbours, fromWorkloads),
+    ...forgedIcmpRules(family, neighbours, fromWorkloads),
     '}',
     ...(family === 4 ? loopbackChain(apiPorts, fromWorkloads, isTracking) : []),
     'chain forward {',
@@ -164,12 +164,12 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     `tcp dport ${meshPort} tcp flags & (syn | ack) == syn counter drop`,
     `udp dport ${meshPort}-${meshPort + 1} counter drop`,
     '}',
-    ...ownNameGuard(ip, trustedSubnets, meshPort, isTracking),
+    ...trustedSubnetEgressRules(ip, trustedSubnets, meshPort, isTracking),
     ...dnsRedirect,
     ...(isTracking ? preserveSourceChain(ip) : []),
     ...lanChains(bridge, lans, exposures, isTracking),
     ...(masqueraded.length === 0 ? [] : natChain(names, masqueraded, keepSourcesTo)),
-    ...(isTracking && input.hasFreeVxlan === true
+    ...(isTracking && input.canUntrackVxlan === true
       ? untrackedVxlan(ip, meshPort + 1, neighbours)
       : []),
     '}',
@@ -255,14 +255,14 @@ const bridgedPairRules = (
     `update @${BRIDGED_PAIRS_SET} { ${ip} saddr . ${ip} daddr }`,
   '}',
 ];
-const BRIDGED_PAIRS_SET = 'switched-pairs';
+const BRIDGED_PAIRS_SET = 'bridged-pairs';
 
 /**
  * Returns chains that redirect DNS queries to the DNS server's real port. The server leaves port 53
  * free, because a local resolver or a container's published port may bind it on all addresses.
  * These chains run before the container engine's DNAT rules.
  */
-function dnsRedirectChains(ip: string, server: NameServerPlace | null): string[] {
+function dnsRedirectChains(ip: string, server: DnsRedirect | null): string[] {
   const isOutside = (address: string): boolean => !address.startsWith('127.') && address !== '::1';
   const addresses = server?.addresses.filter(isOutside) ?? [];
   if (server === null || addresses.length === 0) return [];
@@ -283,7 +283,7 @@ function dnsRedirectChains(ip: string, server: NameServerPlace | null): string[]
  * after which the kernel skips all later NAT chains.
  */
 const preserveSourceChain = (ip: string): string[] => [
-  'chain keep-sources {',
+  'chain preserve-source {',
   'type nat hook postrouting priority 0; policy accept;',
   // The same pair of addresses may also communicate through a Service, which may need masquerading.
   'ct status dnat return',
@@ -326,20 +326,20 @@ function clearMasqueradeMark(
  */
 function lanChains(
   bridge: string,
-  { offered, reached }: Lans,
+  { offered, reached }: LanNetworks,
   exposures: readonly Exposure[],
   isTracking: boolean,
 ): string[] {
-  const overlay = networkTexts(exposures.map(({ cidr }) => cidr));
+  const overlay = formatNetworks(exposures.map(({ cidr }) => cidr));
   if (overlay.length === 0 || offered.length + reached.length === 0) return [];
   const from = `ip saddr { ${overlay.join(', ')} }`;
   const translated = [
     'chain lans {',
     'type nat hook postrouting priority 10; policy accept;',
-    ...networkTexts(reached).map(
+    ...formatNetworks(reached).map(
       (lan) => `${from} ip daddr ${lan} oifname "${bridge}" snat to ip saddr`,
     ),
-    ...networkTexts(offered).map((lan) => `${from} ip daddr ${lan} masquerade`),
+    ...formatNetworks(offered).map((lan) => `${from} ip daddr ${lan} masquerade`),
     '}',
   ];
   return [
@@ -382,10 +382,10 @@ export const multicastGuard = (
   addresses: readonly Cidr[],
 ): MulticastGuard => ({
   table: NFT_TABLE,
-  chain: guardChain(interfaceName),
+  chain: multicastGuardChainName(interfaceName),
   interfaceName,
   // Only IPv4 is filtered, because IPv6 neighbour discovery relies on multicast.
-  networks: networkTexts(addresses.filter(({ address }) => !isIpv6(address))).map(parseCidr),
+  networks: formatNetworks(addresses.filter(({ address }) => !isIpv6(address))).map(parseCidr),
 });
 
-export const guardChain = (interfaceName: string): string => `input-${interfaceName}`;
+export const multicastGuardChainName = (interfaceName: string): string => `input-${interfaceName}`;

@@ -11,11 +11,11 @@ import { toIpv4Cidr } from '../../core/ipv4.js';
 import { NETLINK_NETFILTER, NetfilterSocket } from '../../sys/netlink/netfilter-socket.js';
 import {
   accept,
-  arrivedOver,
   counter,
   drop,
-  isInNetwork,
-  isOfProtocol,
+  matchInputInterface,
+  matchNetwork,
+  matchProtocol,
   NftablesBatch,
 } from '../../sys/netlink/nftables-batch.js';
 import { NftablesElements } from '../../sys/netlink/nftables-elements.js';
@@ -137,13 +137,13 @@ export const nftTool: NftTool = {
     const batch = new NftablesBatch(NFPROTO_IPV4).addTable(table);
     batch.addChain({ ...chain, ...GUARD_HOOK }).deleteRules(chain);
     // Accept IGMP, because queries come from 0.0.0.0 and group memberships expire without them.
-    batch.addRule(chain, [...isOfProtocol(IGMP), accept]);
+    batch.addRule(chain, [...matchProtocol(IGMP), accept]);
     const multicast = [
-      ...isInNetwork('destination', toIpv4Cidr(MULTICAST)),
-      ...arrivedOver(interfaceName),
+      ...matchNetwork('destination', toIpv4Cidr(MULTICAST)),
+      ...matchInputInterface(interfaceName),
     ];
     for (const network of networks) {
-      batch.addRule(chain, [...multicast, ...isInNetwork('source', toIpv4Cidr(network)), accept]);
+      batch.addRule(chain, [...multicast, ...matchNetwork('source', toIpv4Cidr(network)), accept]);
     }
     commit(netns, batch.addRule(chain, [...multicast, counter, drop]), `update of chain ${name}`);
   },

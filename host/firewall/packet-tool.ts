@@ -1,6 +1,6 @@
 /** Injects packets into the firewall and collects the kernel's trace events for them. */
 import type { TraceStep } from '../../core/nftables.js';
-import { receiveFrame, sendPacket } from '../../sys/ethernet/inject-packet.js';
+import { injectIngressFrame, sendPacket } from '../../sys/ethernet/inject-packet.js';
 import { PacketTrace } from '../../sys/netlink/packet-trace.js';
 import type { PacketTool } from '../linux/host-modules.js';
 import { insideNetns } from '../linux/inside-netns.js';
@@ -13,12 +13,12 @@ const WAIT_MS = 50;
 const MAX_WAITS = 6;
 
 export const packetTool: PacketTool = {
-  async follow(netns, { bytes, device }, isOver): Promise<readonly TraceStep[]> {
+  async trace(netns, { bytes, device }, isOver): Promise<readonly TraceStep[]> {
     const trace = insideNetns(netns, () => new PacketTrace());
     try {
       insideNetns(netns, () => {
         if (device === null) sendPacket(bytes);
-        else receiveFrame(device, bytes);
+        else injectIngressFrame(device, bytes);
       });
       const steps = trace.read();
       for (let waits = 0; waits < MAX_WAITS && !isOver(steps); waits++) {

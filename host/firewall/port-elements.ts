@@ -35,11 +35,11 @@ export interface PortElement {
   readonly comment?: string;
 }
 
-export const textOf = ({ parts, comment }: PortElement): string =>
+export const formatPortElement = ({ parts, comment }: PortElement): string =>
   parts.map(({ text }) => text).join(' . ') +
   (comment === undefined ? '' : ` comment ${JSON.stringify(comment)}`);
 
-export const toKernel = ({ set, parts, comment }: PortElement): SetElement => ({
+export const encodePortElement = ({ set, parts, comment }: PortElement): SetElement => ({
   table: PORT_TABLE,
   set,
   key: Buffer.concat(parts.map(({ bytes }) => bytes)),
@@ -52,7 +52,7 @@ const MAC_END = NAME_BYTES + 8;
 const MAX_COMMENT_CHARS = 127;
 
 /** Returns a set element whose key is a port name. */
-export const nameElement = (set: string, port: string): PortElement => ({
+export const portNameElement = (set: string, port: string): PortElement => ({
   set,
   parts: [namePart(port)],
 });
@@ -77,7 +77,7 @@ const podText = (pod: string): string =>
   isPlain(pod) && pod.length <= MAX_COMMENT_CHARS ? pod : '';
 
 /** Returns all set elements for a pod's port. */
-export function elementsOf({ name, mac, addresses, pod, isClosed }: PodPort): PortElement[] {
+export function podPortElements({ name, mac, addresses, pod, isClosed }: PodPort): PortElement[] {
   const macBytes = Buffer.alloc(8);
   macBytes.writeUIntBE(mac, 0, 6);
   const port = namePart(name);
@@ -121,7 +121,7 @@ const textIn = (bytes: Buffer): string => bytes.toString('latin1').replace(/\0+$
  * Reconstructs the pod ports that a previous run stored in the kernel's sets.
  * @param list Returns the elements of the named set.
  */
-export function filedPorts(list: (set: string) => readonly ListedElement[]): PodPort[] {
+export function decodePodPorts(list: (set: string) => readonly ListedElement[]): PodPort[] {
   // Skip elements with a timeout, which are temporary penalties for exceeding a traffic limit.
   const waiting = list('closed').filter(({ expires }) => !expires);
   const closed = new Set(waiting.map(nameIn));
@@ -149,14 +149,14 @@ export function filedPorts(list: (set: string) => readonly ListedElement[]): Pod
 }
 
 /** A NIC that was seen behind an external bridge port. */
-export interface SeenCard {
+export interface ObservedNic {
   readonly port: string;
   readonly mac: Mac;
   readonly address: Ip;
 }
 
 /** Decodes the set of MAC and IP addresses recently seen on external ports. */
-export const cardsIn = (elements: readonly ListedElement[]): SeenCard[] =>
+export const decodeObservedNics = (elements: readonly ListedElement[]): ObservedNic[] =>
   elements.map((one) => ({
     port: nameIn(one),
     mac: one.key.readUIntBE(NAME_BYTES, 6) as Mac,
@@ -164,5 +164,6 @@ export const cardsIn = (elements: readonly ListedElement[]): SeenCard[] =>
   }));
 
 /** Returns the packet counter of each element, by port name. */
-export const countsIn = (elements: readonly ListedElement[]): ReadonlyMap<string, number> =>
-  new Map(elements.map((one) => [nameIn(one), one.packets]));
+export const packetCountsByPort = (
+  elements: readonly ListedElement[],
+): ReadonlyMap<string, number> => new Map(elements.map((one) => [nameIn(one), one.packets]));

@@ -5,24 +5,30 @@
  * up, which takes less than a millisecond.
  */
 import { PORT_TABLE } from '../../api/host-resources.js';
-import type { ReportPorts } from '../../api/report.js';
-import { errorText, isShortage } from '../../core/errors.js';
+import type { ReportPortSecurity } from '../../api/report.js';
+import { errorText, isResourceExhaustion } from '../../core/errors.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
 import type { ListedElement } from '../../core/nftables.js';
-import type { HostModules } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-modules.js';
 import { isWorkloadPort, WORKLOAD_PORT_PREFIX } from '../linux/interface-names.js';
 import type { Attachment } from '../linux/link-state.js';
 import {
+  type BridgeSnapshot,
+  diffPortRules,
   EMPTY_BRIDGE,
-  type GuardedBridge,
   type PortRules,
-  penalty,
-  portChange,
-  portRuleset,
+  renderPortRuleset,
+  temporaryBlockElement,
 } from './anti-spoofing-rules.js';
-import type { FilterWriter, KeptRules } from './filter-writer.js';
-import { cardsIn, countsIn, filedPorts, type PodPort, type SeenCard } from './port-elements.js';
+import type { FirewallWriter, ManagedTables } from './firewall-writer.js';
+import {
+  decodeObservedNics,
+  decodePodPorts,
+  type ObservedNic,
+  type PodPort,
+  packetCountsByPort,
+} from './port-elements.js';
 import { TrafficLimit } from './traffic-limit.js';
 
 export interface PortSecurityOptions {
@@ -39,12 +45,12 @@ const CLOSED_WARNING_CHECKS = 12;
 /** How long a port stays closed after it exceeds a traffic limit. */
 const PENALTY_MS = 10_000;
 
-type DropReason = ReportPorts['Dropped'][number]['Reason'];
+type DropReason = ReportPortSecurity['Dropped'][number]['Reason'];
 
 export class PortSecurity {
   readonly #options: PortSecurityOptions;
-  readonly #deps: Pick<HostModules, 'nft' | 'netns' | 'env'>;
-  readonly #rules: KeptRules<PortRules>;
+  readonly #deps: Pick<HostDeps, 'nft' | 'netns' | 'env'>;
+  readonly #rules: ManagedTables<PortRules>;
   /** Pod ports by name. BOUNDED by the number of pods on this host. */
   readonly #ports = new Map<string, PodPort>();
   /** The number of consecutive checks for which each port has been closed. BOUNDED by `#ports`. */
@@ -64,8 +70,8 @@ export class PortSecurity {
 
   constructor(
     options: PortSecurityOptions,
-    deps: Pick<HostModules, 'nft' | 'netns' | 'env'>,
-    filter: FilterWriter,
+    deps: Pick<HostDeps, 'nft' | 'netns' | 'env'>,
+    filter: FirewallWriter,
     onRepaired: () => void,
   ) {
     this.#options = options;
@@ -77,8 +83,8 @@ export class PortSecurity {
       rules: {
         start: compile,
         compile,
-        renderAll: (rules) => portRuleset(rules),
-        renderChange: portChange,
+        renderAll: (rules) => renderPortRuleset(rules),
+        renderChange: diffPortRules,
         adapt: (error) => this.#adaptToOldNft(error),
       },
       observer: {
@@ -176,7 +182,7 @@ export class PortSecurity {
    * seconds.
    * @param present The names of all host interfaces.
    */
-  async review(present: ReadonlySet<string>, bridge = this.#bridge): Promise<void> {
+  async reconcile(present: ReadonlySet<string>, bridge = this.#bridge): Promise<void> {
     this.#bridge = bridge;
     const recent = this.#recent;
     this.#recent = new Set();
@@ -212,7 +218,7 @@ export class PortSecurity {
     const { nft, netns } = this.#deps;
     const { log } = this.#deps.env;
     try {
-      const added = names.map((name) => penalty(name, PENALTY_MS));
+      const added = names.map((name) => temporaryBlockElement(name, PENALTY_MS));
       nft.changeElements(netns.host, { removed: [], added });
       const text = 'workloads exceeded the traffic limit; blocking their ports for 10 s';
       log.warn(text, { ports: names.join(' ') });
@@ -266,12 +272,12 @@ export class PortSecurity {
   }
 
   /** Returns the MAC and IP addresses seen on external ports in the last few seconds. */
-  cards(): readonly SeenCard[] {
-    return this.#list((list) => cardsIn(list('nics'))) ?? [];
+  observedNics(): readonly ObservedNic[] {
+    return this.#list((list) => decodeObservedNics(list('nics'))) ?? [];
   }
 
   /** The bridge's state at the last check. */
-  get bridge(): GuardedBridge {
+  get bridge(): BridgeSnapshot {
     return this.#bridge;
   }
 
@@ -280,12 +286,12 @@ export class PortSecurity {
    * indicates a loop.
    */
   loopedPorts(): readonly string[] {
-    const looped = this.#list((list) => countsIn(list('looped')));
-    return this.#bridge.otherPorts.filter((port) => looped?.has(port));
+    const looped = this.#list((list) => packetCountsByPort(list('looped')));
+    return this.#bridge.externalPorts.filter((port) => looped?.has(port));
   }
 
   #storedPorts(): readonly PodPort[] {
-    return this.#list((list) => filedPorts(list)) ?? [];
+    return this.#list((list) => decodePodPorts(list)) ?? [];
   }
 
   /** Reads from the table's sets. Returns null if the table does not exist. */
@@ -296,14 +302,14 @@ export class PortSecurity {
     } catch (error) {
       // Running out of file descriptors must not be mistaken for a missing table, or the pods'
       // rules would be lost.
-      if (isShortage(error)) throw error;
+      if (isResourceExhaustion(error)) throw error;
       return null;
     }
   }
 
-  report(): ReportPorts {
+  report(): ReportPortSecurity {
     const dropped = (set: string, reason: DropReason) =>
-      [...(this.#list((list) => countsIn(list(set))) ?? [])].map(([port, frames]) => ({
+      [...(this.#list((list) => packetCountsByPort(list(set))) ?? [])].map(([port, frames]) => ({
         Port: port,
         Reason: reason,
         Frames: frames,
@@ -311,11 +317,11 @@ export class PortSecurity {
     return {
       State: this.#state,
       Pods: this.#ports.size,
-      Closed: [...this.#ports.values()].filter(({ isClosed }) => isClosed).length,
+      Isolated: [...this.#ports.values()].filter(({ isClosed }) => isClosed).length,
       Dropped: [
         ...dropped('unknown', 'unknown-source'),
         ...dropped('flood', 'rate-limit'),
-        ...dropped('group-flood', 'multicast-limit'),
+        ...dropped('multicast-flood', 'multicast-limit'),
         ...dropped('blocked', 'closed'),
         ...dropped('routers', 'ipv6-router'),
       ],
@@ -325,7 +331,7 @@ export class PortSecurity {
   #updateHealth(): void {
     const { health } = this.#deps.env;
     if (this.#state === 'failed') {
-      const why = errorText(this.#rules.fault);
+      const why = errorText(this.#rules.lastError);
       const text = `port security is inactive, so pods can spoof addresses: the kernel rejected the nftables rules: ${why}`;
       health.set('port security', text);
       return;

@@ -6,7 +6,7 @@
  *    prerouting, output: trace ── all other chains ── input, postrouting: drop
  */
 import { PROBE_TABLE } from '../../api/host-resources.js';
-import { type Family, familyOf, type Ip, ipBytes, ipFromBytes } from '../../core/ip.js';
+import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
 import { completeChecksum, foldSum, sumWords } from '../../fastdp/packet/checksum.js';
 
 /**
@@ -62,7 +62,7 @@ export function removeProbeRules(ipFamily: Family): string {
 /** The final chains of the probe table. A probe that reaches one was accepted by the firewall. */
 export const LAST_CHAINS: readonly string[] = ['input', 'postrouting'];
 
-export interface Flow {
+export interface ProbeFlow {
   readonly protocol: 'tcp' | 'udp';
   readonly from: Ip;
   readonly fromPort: number;
@@ -82,14 +82,14 @@ const SYN = 2;
 const SYN_ACK = 0x12;
 
 /** Builds the first packet of a connection or the first reply, starting at the IP header. */
-export function probePacket(flow: Flow, id: number, isReply = false): Uint8Array {
+export function probePacket(flow: ProbeFlow, id: number, isReply = false): Uint8Array {
   const { protocol, from, fromPort, to, toPort } = flow;
-  const header = HEADERS[familyOf(from)];
+  const header = HEADERS[ipFamily(from)];
   const isTcp = protocol === 'tcp';
   const transportBytes = isTcp ? TCP_BYTES : UDP_BYTES;
   const bytes = new Uint8Array(header.bytes + transportBytes);
   const view = new DataView(bytes.buffer);
-  if (familyOf(from) === 4) {
+  if (ipFamily(from) === 4) {
     view.setUint8(0, 0x45);
     view.setUint16(2, bytes.length);
     view.setUint16(4, id);
@@ -103,7 +103,7 @@ export function probePacket(flow: Flow, id: number, isReply = false): Uint8Array
   }
   bytes.set(ipBytes(from), header.from);
   bytes.set(ipBytes(to), header.to);
-  if (familyOf(from) === 4) completeChecksum(view, 0, header.bytes, 10);
+  if (ipFamily(from) === 4) completeChecksum(view, 0, header.bytes, 10);
   const at = header.bytes;
   view.setUint16(at, fromPort);
   view.setUint16(at + 2, toPort);
@@ -125,25 +125,25 @@ const headerLayout = (packet: Uint8Array) => HEADERS[(packet[0] as number) >> 4 
 /**
  * Corrupts a packet's TCP checksum. The local host does not verify checksums on outgoing packets.
  */
-export function spoilChecksum(packet: Uint8Array): void {
+export function corruptTcpChecksum(packet: Uint8Array): void {
   const at = headerLayout(packet).bytes + 16;
   packet[at] = (packet[at] as number) ^ 0x55;
 }
 
 /** Returns the source address of an IP packet. */
-export function senderOf(packet: Uint8Array): Ip {
+export function packetSourceAddress(packet: Uint8Array): Ip {
   const { from, to } = headerLayout(packet);
   return ipFromBytes(packet.subarray(from, to));
 }
 
 /** Returns the flow of the reply to a probe, given the probe as it left this host. */
-export function answerTo(packet: Buffer, protocol: Flow['protocol']): Flow {
+export function replyFlow(packet: Buffer, protocol: ProbeFlow['protocol']): ProbeFlow {
   const { from, to, bytes } = headerLayout(packet);
   return {
     protocol,
     from: ipFromBytes(packet.subarray(to, 2 * to - from)),
     fromPort: packet.readUInt16BE(bytes + 2),
-    to: senderOf(packet),
+    to: packetSourceAddress(packet),
     toPort: packet.readUInt16BE(bytes),
   };
 }

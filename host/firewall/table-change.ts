@@ -5,7 +5,7 @@
  */
 import type { TableName } from '../linux/host-modules.js';
 
-export interface Table extends TableName {
+export interface NftTableSpec extends TableName {
   /**
    * Sets and maps by name. A type that contains a colon denotes a map. A set's type must never
    * change.
@@ -25,7 +25,10 @@ export const deleteTables = (tables: readonly TableName[]): string =>
  * Returns the script that turns `before` into `after`, or an empty string if they are equal. If
  * `before` is null, the tables are recreated.
  */
-export function tableChange(before: readonly Table[] | null, after: readonly Table[]): string {
+export function diffTablesScript(
+  before: readonly NftTableSpec[] | null,
+  after: readonly NftTableSpec[],
+): string {
   const lines = after.flatMap((table, at) => diffTable(before?.[at] ?? null, table));
   return (before === null ? deleteTables(after) : '') + lines.map((line) => `${line}\n`).join('');
 }
@@ -34,7 +37,7 @@ export function tableChange(before: readonly Table[] | null, after: readonly Tab
  * Returns the commands that update one table. Objects are added before, and deleted after, the
  * rules that refer to them.
  */
-function diffTable(before: Table | null, after: Table): string[] {
+function diffTable(before: NftTableSpec | null, after: NftTableSpec): string[] {
   const table = `${after.family} ${after.name}`;
   const { sets = {}, chains = {} } = before ?? {};
   const lines = before === null ? [`add table ${table}`] : [];

@@ -31,7 +31,7 @@ export const PORT_LIMITS: PortLimits = {
   newSources: 100,
 };
 /** The maximum frames per second accepted from a port that is part of a bridge loop. */
-export const LOOPED_LIMIT = 1000;
+export const LOOPED_PORT_FRAMES_PER_SECOND = 1000;
 
 /**
  * Detects ports that exceed `TRAFFIC_LIMITS`. It polls the kernel's interface counters, because

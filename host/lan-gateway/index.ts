@@ -1,7 +1,7 @@
 /** The entry point of `weave route`: routing to the networks behind other hosts. */
 import type { Feature } from '../../api/feature.js';
 import type { Cidr } from '../../core/ip.js';
-import { RouteService, type RouteServiceDeps } from './route-service.js';
+import { LanRouteService, type LanRouteServiceDeps } from './route-service.js';
 import { lanGatewayRoutes } from './routes.js';
 
 export interface LanGatewayConfig {
@@ -17,8 +17,11 @@ export interface LanGateway extends Feature {
 }
 
 /** Creates the feature. Call this before the mesh starts, so that no record is missed. */
-export function createLanGateway(config: LanGatewayConfig, deps: RouteServiceDeps): LanGateway {
+export function createLanGateway(config: LanGatewayConfig, deps: LanRouteServiceDeps): LanGateway {
   const { bridge, dockerBridges, ipam } = config;
-  const service = new RouteService({ bridge, dockerBridges, range: ipam?.universe ?? null }, deps);
+  const service = new LanRouteService(
+    { bridge, dockerBridges, range: ipam?.universe ?? null },
+    deps,
+  );
   return { routes: lanGatewayRoutes(service), stopChecks: () => service.stop() };
 }

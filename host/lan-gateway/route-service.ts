@@ -5,21 +5,21 @@
  * does not.
  */
 import { z } from 'zod';
-import { faultOf } from '../../api/faults.js';
+import { describeFault } from '../../api/faults.js';
 import type { RouteRequest, RouteView } from '../../api/rules.js';
 import { fromUtf8, utf8 } from '../../core/bytes.js';
 import { isDockerBridge } from '../../core/docker-bridges.js';
 import type { Env } from '../../core/env.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
-import { reservedPart } from '../../core/host-cidr.js';
+import { describeReservedOverlap } from '../../core/host-cidr.js';
 import {
   type Cidr,
   cidrContains,
+  cidrsOverlap,
   formatCidr,
   type Ip,
   isIpv6,
   networkOf,
-  overlaps,
   parseCidr,
   toIp,
 } from '../../core/ip.js';
@@ -27,10 +27,10 @@ import type { PeerName } from '../../core/peer-name.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { canParse, excerpt } from '../../core/text.js';
-import { SUBJECT } from '../../mesh/book/page.js';
 import type { Mesh } from '../../mesh/mesh.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
 import type { HostNetwork } from '../host-network.js';
-import type { HostModules } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-modules.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
 import type { LanGatewayState } from './state.js';
 
@@ -67,29 +67,29 @@ const recordSchema = z.object({
 type RouteRecord = z.infer<typeof recordSchema>;
 const EMPTY_RECORD: RouteRecord = { addresses: [], offers: [], keeps: [], lacks: [] };
 
-export interface RouteServiceOptions {
+export interface LanRouteServiceOptions {
   readonly bridge: string;
   readonly dockerBridges: readonly string[];
   /** The IPAM range, or null if IPAM is disabled. */
   readonly range: Cidr | null;
 }
 
-export interface RouteServiceDeps {
+export interface LanRouteServiceDeps {
   readonly mesh: Mesh;
   readonly host: HostNetwork;
-  readonly hostModules: HostModules;
+  readonly hostDeps: HostDeps;
   readonly store: StoredState<LanGatewayState>;
   readonly env: Env;
   /**
    * Returns whether the records of other hosts have arrived, or none are expected. Until then, the
    * previous run's routes are left in place.
    */
-  readonly knowsOthers: () => boolean;
+  readonly isSynced: () => boolean;
 }
 
-export class RouteService {
-  readonly #options: RouteServiceOptions;
-  readonly #deps: RouteServiceDeps;
+export class LanRouteService {
+  readonly #options: LanRouteServiceOptions;
+  readonly #deps: LanRouteServiceDeps;
   /**
    * The route record of each host, including this one. BOUNDED by the number of hosts in the
    * topology.
@@ -101,12 +101,12 @@ export class RouteService {
   readonly #endChecks: () => void;
 
   /** Construct the service before the mesh starts, so that no record is missed. */
-  constructor(options: RouteServiceOptions, deps: RouteServiceDeps) {
+  constructor(options: LanRouteServiceOptions, deps: LanRouteServiceDeps) {
     this.#options = options;
     this.#deps = deps;
-    deps.mesh.book.follow(SUBJECT.routes, {
-      decode: decodePage,
-      onPages: (host, [record]) =>
+    deps.mesh.records.subscribe(HOST_RECORD_TYPE.routes, {
+      decode: decodeRouteRecord,
+      onRecords: (host, [record]) =>
         record ? this.#records.set(host, record) : this.#records.delete(host),
     });
     this.#endChecks = deps.env.scheduler.every(500, 'LAN route check', () => this.#check());
@@ -140,13 +140,13 @@ export class RouteService {
   }
 
   list(): readonly RouteView[] {
-    const { book, topology } = this.#deps.mesh;
+    const { records: book, topology } = this.#deps.mesh;
     return [...this.#gateways()].map(([network, gateways]) => ({
       network,
       gateways: gateways.map((name) => topology.peers.get(name)?.nickname ?? ''),
       exceptions: [...topology.peers].flatMap(([name, { nickname }]) => {
         const { keeps, lacks } = this.#records.get(name) ?? EMPTY_RECORD;
-        if (!book.isAuthor(name))
+        if (!book.isOrigin(name))
           return `${nickname} runs Weave Net 2, which does not support this route`;
         if (keeps.includes(network)) return `${nickname} uses its own route to ${network} instead`;
         if (!lacks.includes(network)) return [];
@@ -168,7 +168,7 @@ export class RouteService {
   }
 
   async #check(): Promise<void> {
-    const { store, knowsOthers } = this.#deps;
+    const { store, isSynced: knowsOthers } = this.#deps;
     const isIdle = this.#records.size + store.state.routes.length === 0;
     const inputs = JSON.stringify([[...this.#gateways()], store.state.routes, knowsOthers()]);
     if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
@@ -178,8 +178,8 @@ export class RouteService {
   }
 
   async #apply(): Promise<void> {
-    const { host, hostModules, knowsOthers } = this.#deps;
-    const { ip, netns } = hostModules;
+    const { host, hostDeps, isSynced: knowsOthers } = this.#deps;
+    const { ip, netns } = hostDeps;
     const [own, links, exposed] = [this.#ownRoutes(), ip.links(netns.host), this.#exposed()];
     const offers = this.#offers();
     const addresses = offers.length === 0 ? [] : exposed.map(({ address }) => address);
@@ -212,7 +212,7 @@ export class RouteService {
       .filter(({ name }) => isDockerBridge(name, this.#options.dockerBridges))
       .flatMap((link) => link.addresses.filter(({ address }) => !isIpv6(address)));
     const sources = [NO_SOURCE, ...[...exposed, ...containers].map(networkOf)];
-    const isChanged = ip.leadToLans(netns.host, { routes: [...routes, ...smaller], sources });
+    const isChanged = ip.syncLanRoutes(netns.host, { routes: [...routes, ...smaller], sources });
     if (isChanged) host.routes.check();
   }
 
@@ -231,18 +231,18 @@ export class RouteService {
   }
 
   #publish(record: RouteRecord): void {
-    const { book, topology } = this.#deps.mesh;
+    const { records: book, topology } = this.#deps.mesh;
     const [self, text] = [topology.self.name, JSON.stringify(record)];
     if (text === JSON.stringify(this.#records.get(self) ?? EMPTY_RECORD)) return;
     const isBlank = text === JSON.stringify(EMPTY_RECORD);
     if (isBlank) this.#records.delete(self);
     else this.#records.set(self, record);
-    book.write(SUBJECT.routes, 0, utf8(isBlank ? '' : text));
+    book.publish(HOST_RECORD_TYPE.routes, 0, utf8(isBlank ? '' : text));
   }
 
   /** Returns the reason why this host cannot be a gateway for the network, or null if it can. */
   #offerProblem(network: Cidr): string | null {
-    const { ip, sysctl, netns } = this.#deps.hostModules;
+    const { ip, sysctl, netns } = this.#deps.hostDeps;
     const name = formatCidr(network);
     if (this.#overlapsOverlay(network)) return `${name} overlaps the overlay network`;
     if (this.#exposed().length === 0) return "this host has no overlay address; run 'weave expose'";
@@ -255,14 +255,14 @@ export class RouteService {
       return `this host has no route to ${name}, other than a default route`;
     }
     if (sysctl.read(netns.host, 'net/ipv4/ip_forward') === '1') return null;
-    const fix = faultOf('forwarding-off').fix('net.ipv4.ip_forward', 0, 'connected');
+    const fix = describeFault('forwarding-off').fix('net.ipv4.ip_forward', 0, 'connected');
     return `IP forwarding is disabled on this host; run '${fix}'`;
   }
 
   #overlapsOverlay(network: Cidr): boolean {
     return [this.#options.range ?? [], this.#exposed()]
       .flat()
-      .some((one) => overlaps(one, network));
+      .some((one) => cidrsOverlap(one, network));
   }
 
   #exposed(): Cidr[] {
@@ -271,7 +271,7 @@ export class RouteService {
   }
 
   #ownRoutes(): RouteState[] {
-    const { ip, netns } = this.#deps.hostModules;
+    const { ip, netns } = this.#deps.hostDeps;
     return ip.routes(netns.host).filter((route) => !isDefaultRoute(route));
   }
 }
@@ -303,9 +303,9 @@ function parseNetwork(text: string): Cidr {
       `it would override the default route on every host; the shortest prefix allowed is /${MIN_PREFIX_BITS}`,
     );
   }
-  const reserved = overlaps(network, LINK_LOCAL)
+  const reserved = cidrsOverlap(network, LINK_LOCAL)
     ? 'it contains link-local addresses'
-    : reservedPart(network);
+    : describeReservedOverlap(network);
   if (reserved !== null) throw invalid(reserved);
   return network;
 }
@@ -314,7 +314,7 @@ function parseNetwork(text: string): Cidr {
  * Decodes a host's route record.
  * @throws {DecodeError} If the record is malformed.
  */
-export function decodePage(content: Uint8Array): RouteRecord {
+export function decodeRouteRecord(content: Uint8Array): RouteRecord {
   try {
     const record = recordSchema.parse(JSON.parse(fromUtf8(content)));
     const addresses = record.addresses.flatMap((text) => toIp(text) ?? []);

@@ -2,14 +2,14 @@
 import { z } from 'zod';
 import { LanRouteEndpoints } from '../../api/rules.js';
 import { getRoute, postRoute, type Route } from '../../core/io/route-helpers.js';
-import type { RouteService } from './route-service.js';
+import type { LanRouteService } from './route-service.js';
 
 const routeRequest = z.strictObject({
   network: z.string().max(300),
   action: z.enum(['add', 'remove']),
 });
 
-export const lanGatewayRoutes = (service: Pick<RouteService, 'change' | 'list'>): Route[] => [
+export const lanGatewayRoutes = (service: Pick<LanRouteService, 'change' | 'list'>): Route[] => [
   getRoute(LanRouteEndpoints.list, () => service.list()),
   postRoute(LanRouteEndpoints.change, routeRequest, async (request) => {
     await service.change(request);

@@ -7,7 +7,7 @@
 /**
  * Usage of the neighbour and conntrack tables. A field is null if the kernel does not report it.
  */
-export interface TableReadings {
+export interface KernelTableUsage {
   /** The number of neighbour table overflows since boot. */
   readonly neighbourOverflows: number | null;
   readonly maxNeighbours: number | null;
@@ -22,7 +22,7 @@ export interface TableReadings {
 const WARNING_CHECKS = 60;
 const FULL_RATIO = 0.95;
 
-export class FullTables {
+export class KernelTableMonitor {
   #overflows: number | null = null;
   /**
    * The active warning for each table, and the number of checks until it expires. BOUNDED by the
@@ -34,7 +34,7 @@ export class FullTables {
   >();
 
   /** Returns a warning for each table that was recently full. Call this every five seconds. */
-  check(readings: TableReadings): readonly string[] {
+  check(readings: KernelTableUsage): readonly string[] {
     const { neighbourOverflows: overflows, maxNeighbours } = readings;
     const { connections, maxConnections } = readings;
     for (const [table, warning] of this.#warnings) {
@@ -70,7 +70,7 @@ const currentLimit = (limit: number | null): string => (limit === null ? '' : ` 
  * Returns the total of the `table_fulls` column in /proc/net/stat/arp_cache, or null if the column
  * is missing. The file has a header line, followed by one line of hexadecimal counters per CPU.
  */
-export function parseOverflows(text: string): number | null {
+export function parseNeighbourOverflows(text: string): number | null {
   const [names, ...lines] = text.trim().split('\n');
   const column = (names ?? '').trim().split(/\s+/).indexOf('table_fulls');
   if (column < 0) return null;

@@ -7,7 +7,7 @@
 import type { ContainerEngines } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import type { Cidr, Family, Ip } from '../../core/ip.js';
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Mac } from '../../core/mac.js';
 import type {
   ChainHook,
@@ -17,7 +17,7 @@ import type {
   SetElement,
   TraceStep,
 } from '../../core/nftables.js';
-import type { TableReadings } from './full-kernel-tables.js';
+import type { KernelTableUsage } from './full-kernel-tables.js';
 import type { IpChange } from './ip-change.js';
 import type { LinkState, RouteState } from './link-state.js';
 
@@ -41,7 +41,7 @@ export interface NetnsHandle {
  * Describes a veth pair between a host bridge and a namespace. Both ends are created in the down
  * state.
  */
-export interface PairPlan {
+export interface VethPairSpec {
   /** The name of the host end, which is attached to the bridge. */
   readonly port: string;
   readonly bridge: string;
@@ -95,7 +95,7 @@ export interface IpTool {
    * Returns the name of the egress interface for an address, taking policy routing into account.
    * Returns an empty string if there is no route.
    */
-  deviceTo(netns: NetnsHandle, address: Ip): string;
+  egressDevice(netns: NetnsHandle, address: Ip): string;
   /**
    * Applies the changes in order, and stops at the first failure without rolling back.
    * @throws {WeaveError} `ip-failed`, naming the interface and the cause.
@@ -106,7 +106,7 @@ export interface IpTool {
    * @throws {SysError} `EEXIST` if either name is in use.
    * @throws {WeaveError} `ip-failed` for any other failure.
    */
-  addPair(plan: PairPlan): Pick<LinkState, 'index' | 'mac'>;
+  addVethPair(plan: VethPairSpec): Pick<LinkState, 'index' | 'mac'>;
   /**
    * Deletes a host interface and its veth peer. This is asynchronous because it takes the kernel
    * several milliseconds. It also succeeds if the interface is already gone.
@@ -125,18 +125,18 @@ export interface IpTool {
    * @param hasOtherRoutes Whether the default route may have changed since the last call.
    * @throws {SysError} If the netlink request fails.
    */
-  leadAnswers(netns: NetnsHandle, own: Cidr | null, hasOtherRoutes: boolean): void;
+  syncReplyRoutes(netns: NetnsHandle, own: Cidr | null, hasOtherRoutes: boolean): void;
   /**
    * Installs routing rules that keep the mesh's own traffic off the overlay, or removes them if
    * `plan` is null. Call this at startup and whenever routes change. Idempotent.
    * @throws {SysError} If the netlink request fails.
    */
-  keepUnderlay(netns: NetnsHandle, plan: UnderlayPlan | null): void;
+  syncUnderlayRoutes(netns: NetnsHandle, plan: UnderlayPlan | null): void;
   /**
    * Replaces the routes of `weave route`, and returns whether anything changed.
    * @throws {SysError} If the netlink request fails.
    */
-  leadToLans(netns: NetnsHandle, plan: LanPlan): boolean;
+  syncLanRoutes(netns: NetnsHandle, plan: LanPlan): boolean;
 }
 
 /** Identifies an nftables table by family and name. */
@@ -238,7 +238,7 @@ export interface PacketTool {
    * @param isComplete Returns whether enough events have been collected.
    * @throws {SysError} If the packet cannot be injected.
    */
-  follow(
+  trace(
     netns: NetnsHandle,
     packet: { readonly bytes: Uint8Array; readonly device: string | null },
     isComplete: (steps: readonly TraceStep[]) => boolean,
@@ -250,7 +250,7 @@ export interface NetnsTool {
   readonly host: NetnsHandle;
   /**
    * Opens the namespace at `path`. Resource exhaustion errors are rethrown unchanged (see
-   * `isShortage`).
+   * `isResourceExhaustion`).
    * @throws {WeaveError} `netns-not-found` or `netns-invalid`.
    */
   open(path: string): NetnsHandle;
@@ -287,16 +287,16 @@ export interface NetnsTool {
   /** Returns whether any process is capturing packets on the interface. */
   isCaptured(netns: NetnsHandle, interfaceIndex: number): boolean;
   /** Returns the usage of the kernel's neighbour and conntrack tables. */
-  readTables(netns: NetnsHandle): TableReadings;
+  readTableUsage(netns: NetnsHandle): KernelTableUsage;
   /**
    * Returns a summary of the iptables-legacy `filter` table, or null if it does not exist.
    * @throws {SysError} If the table cannot be read.
    */
-  legacyFilter(netns: NetnsHandle): LegacyFilter | null;
+  legacyFilter(netns: NetnsHandle): IptablesLegacyFilter | null;
 }
 
 /** A summary of the iptables-legacy `filter` table. */
-export interface LegacyFilter {
+export interface IptablesLegacyFilter {
   /** Whether the `INPUT` chain drops unmatched packets. */
   readonly dropsInput: boolean;
   readonly dropsForwarded: boolean;
@@ -344,7 +344,7 @@ export interface SysctlTool {
 }
 
 /** The dependencies for accessing the host, as created by `createHostDeps`. */
-export interface HostModules {
+export interface HostDeps {
   readonly ip: IpTool;
   readonly nft: NftTool;
   readonly packets: PacketTool;
@@ -353,7 +353,7 @@ export interface HostModules {
   /** Whether the kernel supports IPv6, even if the overlay does not use it. */
   readonly hasIpv6: boolean;
   /** Maps overlay IPv4 addresses to their derived IPv6 addresses. */
-  readonly twins: Ipv6Twins;
+  readonly twins: Ipv6Mapping;
   readonly engines: ContainerEngines;
   readonly env: Env;
 }

@@ -34,18 +34,18 @@ export const WORKLOAD_PORT_GROUP = 0x574f;
 /**
  * Returns whether Weave Net created the port. Other ports belong to VMs or were attached manually.
  */
-export const isOwnPort = (name: string): boolean => name.startsWith(INTERFACE_PREFIX);
+export const isWeavePort = (name: string): boolean => name.startsWith(INTERFACE_PREFIX);
 /**
  * Returns whether an external port connects a VM (TAP or veth), as opposed to a network (NIC, VLAN
  * or bond).
  */
-export const leadsToMachine = ({ kind }: { readonly kind: string }): boolean =>
+export const isVmPort = ({ kind }: { readonly kind: string }): boolean =>
   kind === 'tun' || kind === 'veth';
 export const isWorkloadPort = (name: string): boolean =>
-  isOwnPort(name) && !name.startsWith(HOST_PORT_PREFIX);
+  isWeavePort(name) && !name.startsWith(HOST_PORT_PREFIX);
 /** The veth pair that connects Weave Net 2's bridge to its packet capture or kernel datapath. */
-export const ORIGINAL_BRIDGE_PORT = 'vethwe-bridge';
-export const ORIGINAL_CAPTURE_PORT = 'vethwe-pcap';
+export const LEGACY_BRIDGE_PORT = 'vethwe-bridge';
+export const LEGACY_CAPTURE_PORT = 'vethwe-pcap';
 
 const SUFFIX_LENGTH = MAX_INTERFACE_NAME - WORKLOAD_PORT_PREFIX.length;
 const SUFFIX_LIMIT = 36 ** SUFFIX_LENGTH;

@@ -13,7 +13,7 @@ export interface LinkSettings {
   /** Whether the bridge may send a frame back out of the port on which it arrived. */
   readonly hairpin?: boolean;
   /** Makes the bridge port receive all multicast, regardless of snooping. */
-  readonly getsAllGroups?: true;
+  readonly isMulticastRouter?: true;
   /** The interface group, which firewall rules can match. */
   readonly group?: number;
   readonly up?: true;
@@ -23,7 +23,7 @@ export type IpChange =
   /** Creates a bridge with STP and multicast snooping disabled. */
   | { readonly addBridge: string; readonly mac: string; readonly mtu: number }
   /** Disables STP and the multicast querier, either of which can disconnect ports. */
-  | { readonly openBridge: string }
+  | { readonly disableStpAndQuerier: string }
   | {
       readonly setBridge: string;
       /** Whether bridged packets traverse netfilter, regardless of the global sysctls. */

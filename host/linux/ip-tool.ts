@@ -3,16 +3,16 @@
 import { closeSync, constants, openSync } from 'node:fs';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { Errno } from '../../sys/libc.js';
-import { failedWith } from '../../sys/netlink/netlink.js';
+import { hasErrno } from '../../sys/netlink/netlink.js';
 import { type Link, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
-import type { IpTool, NetnsHandle, PairPlan } from './host-modules.js';
+import type { IpTool, NetnsHandle, VethPairSpec } from './host-modules.js';
 import { insideNetns } from './inside-netns.js';
 import type { IpChange, LinkSettings } from './ip-change.js';
-import { leadToLans } from './lan-routes.js';
+import { syncLanRoutes } from './lan-routes.js';
 import { LinkRemoval } from './link-removal.js';
 import { MAX_BRIDGE_MTU } from './link-state.js';
-import { pinMtu, readDeviceTo, readLink, readLinks, readRoutes } from './links.js';
-import { leadAnswers } from './reply-routes.js';
+import { pinMtu, readEgressDevice, readLink, readLinks, readRoutes } from './links.js';
+import { syncReplyRoutes } from './reply-routes.js';
 import { UnderlayRoutes } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
@@ -24,18 +24,18 @@ export function createIpTool(host: NetnsHandle): IpTool {
     links: readLinks,
     link: readLink,
     routes: readRoutes,
-    deviceTo: readDeviceTo,
+    egressDevice: readEgressDevice,
     pinMtu,
-    leadAnswers,
-    leadToLans,
-    keepUnderlay: (netns, plan) => underlay.keep(netns, plan),
+    syncReplyRoutes,
+    syncLanRoutes,
+    syncUnderlayRoutes: (netns, plan) => underlay.sync(netns, plan),
     change: (netns, changes) => {
       if (changes.length === 0) return;
       withNetlink(netns, (netlink) => {
         for (const change of changes) applyChange(netlink, change);
       });
     },
-    addPair: (plan) => withNetlink(host, (netlink) => addPair(netlink, plan)),
+    addVethPair: (plan) => withNetlink(host, (netlink) => addPair(netlink, plan)),
     remove: (index) => removal.remove(index),
   };
 }
@@ -43,11 +43,13 @@ export function createIpTool(host: NetnsHandle): IpTool {
 function applyChange(netlink: RouteNetlink, change: IpChange): void {
   try {
     if ('addBridge' in change) netlink.addBridge({ ...change, name: change.addBridge });
-    else if ('openBridge' in change) netlink.openBridge(netlink.link(change.openBridge).index);
+    else if ('disableStpAndQuerier' in change)
+      netlink.disableStpAndQuerier(netlink.link(change.disableStpAndQuerier).index);
     else if ('setBridge' in change) {
       const { index } = netlink.link(change.setBridge);
       if (change.maxLearned !== undefined) netlink.limitLearnedAddresses(index, change.maxLearned);
-      if (change.filtersPackets !== undefined) netlink.filterBridge(index, change.filtersPackets);
+      if (change.filtersPackets !== undefined)
+        netlink.setBridgeNetfilter(index, change.filtersPackets);
       if (change.snoopsMulticast) netlink.snoopMulticast(index);
     } else if ('setLink' in change) setLink(netlink, change.setLink, change);
     else if ('addRoute' in change) {
@@ -68,7 +70,7 @@ function applyChange(netlink: RouteNetlink, change: IpChange): void {
 
 function nameOf(change: IpChange): string {
   if ('addBridge' in change) return change.addBridge;
-  if ('openBridge' in change) return change.openBridge;
+  if ('disableStpAndQuerier' in change) return change.disableStpAndQuerier;
   if ('setBridge' in change) return change.setBridge;
   return 'setLink' in change ? change.setLink : change.dev;
 }
@@ -76,13 +78,13 @@ function nameOf(change: IpChange): string {
 const BRIDGE_FULL = "the bridge has reached the kernel's limit of 1023 ports";
 
 function ipError(interfaceName: string, error: unknown): WeaveError {
-  const reason = failedWith(error, Errno.EXFULL) ? BRIDGE_FULL : errorText(error);
+  const reason = hasErrno(error, Errno.EXFULL) ? BRIDGE_FULL : errorText(error);
   return new WeaveError('ip-failed', `interface "${interfaceName}": ${reason}`, { cause: error });
 }
 
 function setLink(netlink: RouteNetlink, name: string, settings: LinkSettings): void {
   const { index } = netlink.link(name);
-  const { mtu, mac, alias, master, hairpin, getsAllGroups, group, up } = settings;
+  const { mtu, mac, alias, master, hairpin, isMulticastRouter, group, up } = settings;
   if (mtu !== undefined) netlink.setMtu(index, mtu);
   if (mac !== undefined) netlink.setMac(index, mac);
   if (alias !== undefined) netlink.setAlias(index, alias);
@@ -90,12 +92,12 @@ function setLink(netlink: RouteNetlink, name: string, settings: LinkSettings): v
     netlink.setMaster(index, master === null ? 0 : netlink.link(master).index);
   }
   if (hairpin !== undefined) netlink.setHairpin(index, hairpin);
-  if (getsAllGroups) netlink.giveAllGroups(index);
+  if (isMulticastRouter) netlink.setMulticastRouter(index);
   if (group !== undefined) netlink.setGroup(index, group);
   if (up) netlink.setUp(index);
 }
 
-function addPair(netlink: RouteNetlink, plan: PairPlan): Pick<Link, 'index' | 'mac'> {
+function addPair(netlink: RouteNetlink, plan: VethPairSpec): Pick<Link, 'index' | 'mac'> {
   const { port, bridge, name, netns, mac, alias } = plan;
   const fd = openSync(netns.path ?? '/proc/thread-self/ns/net', constants.O_RDONLY);
   try {
@@ -107,7 +109,7 @@ function addPair(netlink: RouteNetlink, plan: PairPlan): Pick<Link, 'index' | 'm
     return created;
   } catch (error) {
     // Pass EEXIST through, because only the caller can tell which of the two names is in use.
-    throw failedWith(error, Errno.EEXIST) ? error : ipError(port, error);
+    throw hasErrno(error, Errno.EEXIST) ? error : ipError(port, error);
   } finally {
     closeSync(fd);
   }

@@ -4,11 +4,11 @@
  * address therefore still gets its reply over the underlay, so an administrator is not locked out.
  * underlay-routes.ts keeps mesh traffic out of this table.
  */
-import { LAN_TABLE, ROUTING_PROTOCOL } from '../../api/host-resources.js';
+import { LAN_ROUTING_TABLE, ROUTING_PROTOCOL } from '../../api/host-resources.js';
 import { formatCidr, parseCidr } from '../../core/ip.js';
 import type { Route, RoutingRule } from '../../sys/netlink/route-messages.js';
 import type { LanPlan, NetnsHandle } from './host-modules.js';
-import { fill } from './underlay-routes.js';
+import { syncRouteTable } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
 /**
@@ -18,13 +18,18 @@ import { withNetlink } from './with-netlink.js';
 const PRIORITY = 32_760;
 
 /** Replaces the LAN routes and their routing rules. Returns whether anything changed. */
-export const leadToLans = (netns: NetnsHandle, { routes, sources }: LanPlan): boolean =>
+export const syncLanRoutes = (netns: NetnsHandle, { routes, sources }: LanPlan): boolean =>
   withNetlink(netns, (netlink) => {
     const wanted = routes.map(({ destination, gateway, device }): Route => {
       return { destination, gateway, device: device === '' ? 0 : netlink.link(device).index };
     });
-    const routesChanged = fill(netlink, netlink.routes(4, LAN_TABLE), wanted, LAN_TABLE);
-    const present = netlink.rules(4).filter(({ table }) => table === LAN_TABLE);
+    const routesChanged = syncRouteTable(
+      netlink,
+      netlink.routes(4, LAN_ROUTING_TABLE),
+      wanted,
+      LAN_ROUTING_TABLE,
+    );
+    const present = netlink.rules(4).filter(({ table }) => table === LAN_ROUTING_TABLE);
     const texts = routes.length === 0 ? [] : [...new Set(sources.map(formatCidr))];
     const had = present.map(({ source }) => formatCidr(source));
     const removed = present.filter(
@@ -39,22 +44,22 @@ export const leadToLans = (netns: NetnsHandle, { routes, sources }: LanPlan): bo
 const ruleFrom = (source: string): RoutingRule => ({
   source: parseCidr(source),
   destination: parseCidr('0.0.0.0/0'),
-  isOwn: false,
-  longerThan: null,
+  isLocalOrigin: false,
+  suppressPrefixLength: null,
   priority: PRIORITY,
-  table: LAN_TABLE,
+  table: LAN_ROUTING_TABLE,
   protocol: ROUTING_PROTOCOL,
 });
 
 /** Returns human-readable descriptions of the installed LAN routes and rules. */
-export const lanRoutes = (netns: NetnsHandle): string[] =>
+export const describeLanRoutes = (netns: NetnsHandle): string[] =>
   withNetlink(netns, (netlink) => [
     ...netlink
       .rules(4)
       .flatMap(({ table, source }) =>
-        table === LAN_TABLE ? `rule from ${formatCidr(source)}` : [],
+        table === LAN_ROUTING_TABLE ? `rule from ${formatCidr(source)}` : [],
       ),
     ...netlink
-      .routes(4, LAN_TABLE)
+      .routes(4, LAN_ROUTING_TABLE)
       .map(({ destination }) => `${formatCidr(destination)} via a LAN gateway`),
   ]);

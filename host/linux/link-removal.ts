@@ -5,7 +5,7 @@
  */
 import { randomInt } from 'node:crypto';
 import { Errno } from '../../sys/libc.js';
-import { failedWith } from '../../sys/netlink/netlink.js';
+import { hasErrno } from '../../sys/netlink/netlink.js';
 import type { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import { WORKLOAD_PORT_GROUP } from './interface-names.js';
 
@@ -54,7 +54,7 @@ export class LinkRemoval {
       for (const index of indexes) ignoreMissing(() => netlink.setGroup(index, group));
       await netlink.deleteGroup(group);
     } catch (error) {
-      if (!failedWith(error, Errno.ENODEV)) throw error;
+      if (!hasErrno(error, Errno.ENODEV)) throw error;
     } finally {
       netlink.close();
     }
@@ -66,6 +66,6 @@ function ignoreMissing(work: () => void): void {
   try {
     work();
   } catch (error) {
-    if (!failedWith(error, Errno.ENODEV)) throw error;
+    if (!hasErrno(error, Errno.ENODEV)) throw error;
   }
 }

@@ -26,7 +26,7 @@ export interface LinkState {
   readonly peerNetnsId: number | null;
   readonly hairpin: boolean;
   /** Whether this bridge port receives all multicast, regardless of snooping. */
-  readonly getsAllGroups: boolean;
+  readonly isMulticastRouter: boolean;
   /** The interface group, which is 0 by default. */
   readonly group: number;
   /** The interface alias. `weave attach` stores the workload's target in it. */

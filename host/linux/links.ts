@@ -1,7 +1,7 @@
 /** Reads the interfaces and routes of a network namespace over netlink. */
 import type { Family, Ip } from '../../core/ip.js';
 import { Errno } from '../../sys/libc.js';
-import { failedWith } from '../../sys/netlink/netlink.js';
+import { hasErrno } from '../../sys/netlink/netlink.js';
 import type { InterfaceAddress, Link, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { NetnsHandle } from './host-modules.js';
 import { type LinkState, MAX_BRIDGE_MTU, type RouteState } from './link-state.js';
@@ -38,7 +38,7 @@ function find(netlink: RouteNetlink, which: string | number): Link | null {
   try {
     return netlink.link(which);
   } catch (error) {
-    if (failedWith(error, Errno.ENODEV)) return null;
+    if (hasErrno(error, Errno.ENODEV)) return null;
     throw error;
   }
 }
@@ -59,7 +59,7 @@ const toLinkState = (
   alias: link.alias,
   group: link.group,
   hairpin: link.hairpin,
-  getsAllGroups: link.getsAllGroups,
+  isMulticastRouter: link.isMulticastRouter,
   master: nameOf(link.master),
   peerIndex: link.kind === 'veth' && link.peerIndex !== 0 ? link.peerIndex : null,
   peerName: link.kind === 'veth' && link.peerNetnsId === null ? nameOf(link.peerIndex) : null,
@@ -83,7 +83,7 @@ export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[]
     const devices = new Set(routes.map(({ device }) => device));
     const names = new Map([...devices].map((index) => [index, find(netlink, index)?.name ?? '']));
     return routes.map(({ destination, device, gateway }) => ({
-      destination: destination,
+      destination,
       device: names.get(device) ?? '',
       gateway,
     }));
@@ -104,7 +104,7 @@ export const pinMtu = (netns: NetnsHandle, bridge: string, mtuBytes: number): vo
 /**
  * Returns the name of the egress interface for an address, or an empty string if there is no route.
  */
-export const readDeviceTo = (netns: NetnsHandle, address: Ip): string =>
+export const readEgressDevice = (netns: NetnsHandle, address: Ip): string =>
   withNetlink(netns, (netlink) => {
     try {
       return netlink.link(netlink.deviceTo(address)).name;

@@ -11,12 +11,12 @@ import {
   statSync,
 } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { errorCode, isShortage, RequestError } from '../../core/errors.js';
+import { errorCode, isResourceExhaustion, RequestError } from '../../core/errors.js';
 import { readLegacyFilter } from '../../sys/legacy-filter.js';
 import { libc } from '../../sys/libc.js';
-import { netnsIdOf } from '../../sys/netlink/netns-id.js';
+import { getNetnsId } from '../../sys/netlink/netns-id.js';
 import { withNetns } from '../../sys/netns.js';
-import { parseOverflows, type TableReadings } from './full-kernel-tables.js';
+import { type KernelTableUsage, parseNeighbourOverflows } from './full-kernel-tables.js';
 import type { KnownNetns, NetnsHandle, NetnsTool } from './host-modules.js';
 import { insideNetns } from './inside-netns.js';
 import { withNetlink } from './with-netlink.js';
@@ -76,7 +76,7 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
     traffic: (netns) =>
       withNetlink(netns, (netlink) => ({
         atMs: performance.now(),
-        ports: netlink.received(),
+        ports: netlink.receiveCounters(),
       })),
     // Use `thread-self`, because only this thread has entered the namespace.
     isCaptured: (netns, interfaceIndex) =>
@@ -84,7 +84,7 @@ export function createNetnsTool({ procPath, hostNetnsPath }: NetnsToolOptions): 
         .split('\n')
         .slice(1)
         .some((line) => Number(line.trim().split(/\s+/)[4]) === interfaceIndex),
-    readTables: (netns) => insideNetns(netns, readTables),
+    readTableUsage: (netns) => insideNetns(netns, readTables),
     legacyFilter: (netns) =>
       insideNetns(netns, () => (readLegacyTables().includes('filter') ? readLegacyFilter() : null)),
   };
@@ -97,14 +97,14 @@ function isComingUp(host: NetnsHandle, netns: NetnsHandle, interfaceName: string
   return [link, port].some(({ hasCarrier, isRunning }) => hasCarrier && !isRunning);
 }
 
-function readTables(): TableReadings {
+function readTables(): KernelTableUsage {
   const numberIn = (key: string): number | null => {
     const text = tryRead(`/proc/sys/net/${key}`);
     return text === null ? null : Number(text);
   };
   const statistics = tryRead('/proc/thread-self/net/stat/arp_cache');
   return {
-    neighbourOverflows: statistics === null ? null : parseOverflows(statistics),
+    neighbourOverflows: statistics === null ? null : parseNeighbourOverflows(statistics),
     maxNeighbours: numberIn('ipv4/neigh/default/gc_thresh3'),
     connections: numberIn('netfilter/nf_conntrack_count'),
     maxConnections: numberIn('netfilter/nf_conntrack_max'),
@@ -140,7 +140,7 @@ function openNetns(path: string): NetnsHandle {
     // Open without blocking, because a user-supplied path could be a FIFO with no writer.
     fd = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK);
   } catch (error) {
-    if (isShortage(error)) throw error;
+    if (isResourceExhaustion(error)) throw error;
     const text = `no network namespace at ${path} (${errorCode(error)})`;
     throw new RequestError('netns-not-found', text);
   }
@@ -159,7 +159,7 @@ function openNetns(path: string): NetnsHandle {
     return handle;
   } catch (error) {
     handle.close();
-    if (isShortage(error)) throw error;
+    if (isResourceExhaustion(error)) throw error;
     throw new RequestError('netns-invalid', `${path} is not a network namespace`);
   }
 }
@@ -202,7 +202,7 @@ function idOf(netns: NetnsHandle): number | null {
   if (netns.path === null) return null;
   const fd = openSync(netns.path, constants.O_RDONLY);
   try {
-    return netnsIdOf(fd);
+    return getNetnsId(fd);
   } finally {
     closeSync(fd);
   }
@@ -231,7 +231,7 @@ function entries(dir: string): string[] {
   try {
     return readdirSync(dir).sort(byNumber);
   } catch (error) {
-    if (isShortage(error)) throw error;
+    if (isResourceExhaustion(error)) throw error;
     return [];
   }
 }

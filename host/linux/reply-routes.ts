@@ -12,10 +12,10 @@
  *    to RANGE, sent by this host      TABLE     default via …
  */
 import {
-  ANSWER_TABLE,
-  LAN_TABLE,
+  LAN_ROUTING_TABLE,
+  REPLY_ROUTING_TABLE,
   ROUTING_PROTOCOL,
-  UNDERLAY_TABLE,
+  UNDERLAY_ROUTING_TABLE,
 } from '../../api/host-resources.js';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { type Route, type RoutingRule, RT_TABLE_MAIN } from '../../sys/netlink/route-messages.js';
@@ -34,17 +34,17 @@ const ANY_ADDRESS = parseCidr('0.0.0.0/0');
  *   slow read of the routing table is skipped.
  * @throws {SysError} If a netlink request fails.
  */
-export const leadAnswers = (
+export const syncReplyRoutes = (
   netns: NetnsHandle,
   overlayAddress: Cidr | null,
   routesChanged: boolean,
 ): void =>
   withNetlink(netns, (netlink) => {
-    const rules = ownRules(netlink.rules(4));
+    const rules = selectReplyRules(netlink.rules(4));
     const expected = overlayAddress === null ? [] : rulesFor(overlayAddress);
     const isSame = serialise(rules, []) === serialise(expected, []);
     if (isSame && (overlayAddress === null || !routesChanged)) return;
-    const routes = netlink.routes(4, ANSWER_TABLE);
+    const routes = netlink.routes(4, REPLY_ROUTING_TABLE);
     const defaultRoute = netlink
       .routes(4)
       .find(({ destination, device }) => !destination.prefixLength && device);
@@ -53,26 +53,31 @@ export const leadAnswers = (
     const wantedRules = isNeeded ? expected : [];
     if (serialise(rules, routes) === serialise(wantedRules, wanted)) return;
     for (const rule of rules) netlink.deleteRule(rule);
-    for (const route of routes) netlink.deleteRoute(route, ANSWER_TABLE);
-    for (const route of wanted) netlink.addRoute(route, ANSWER_TABLE);
+    for (const route of routes) netlink.deleteRoute(route, REPLY_ROUTING_TABLE);
+    for (const route of wanted) netlink.addRoute(route, REPLY_ROUTING_TABLE);
     for (const rule of wantedRules) netlink.addRule(rule);
   });
 
 /** Returns human-readable descriptions of the installed reply routes and rules. */
-export const answerRoutes = (netns: NetnsHandle): string[] =>
+export const describeReplyRoutes = (netns: NetnsHandle): string[] =>
   withNetlink(netns, (netlink) => [
-    ...ownRules(netlink.rules(4)).map(({ priority }) => `rule ${priority}`),
-    ...netlink.routes(4, ANSWER_TABLE).map(({ destination }) => formatCidr(destination)),
+    ...selectReplyRules(netlink.rules(4)).map(({ priority }) => `rule ${priority}`),
+    ...netlink.routes(4, REPLY_ROUTING_TABLE).map(({ destination }) => formatCidr(destination)),
   ]);
 
 function rulesFor(overlayAddress: Cidr): readonly RoutingRule[] {
   const destination = networkOf(overlayAddress);
-  const any = { source: ANY_ADDRESS, isOwn: false, table: RT_TABLE_MAIN, longerThan: null };
+  const any = {
+    source: ANY_ADDRESS,
+    isLocalOrigin: false,
+    table: RT_TABLE_MAIN,
+    suppressPrefixLength: null,
+  };
   return [
     { ...any, source: NO_ADDRESS },
     { ...any, source: { address: overlayAddress.address, prefixLength: 32 } },
-    { ...any, isOwn: true, longerThan: overlayAddress.prefixLength },
-    { ...any, isOwn: true, table: ANSWER_TABLE },
+    { ...any, isLocalOrigin: true, suppressPrefixLength: overlayAddress.prefixLength },
+    { ...any, isLocalOrigin: true, table: REPLY_ROUTING_TABLE },
   ].map((rule, i) => {
     return { ...rule, destination, priority: FIRST_PRIORITY + i, protocol: ROUTING_PROTOCOL };
   });
@@ -84,24 +89,28 @@ function rulesFor(overlayAddress: Cidr): readonly RoutingRule[] {
  * table. A user's rule that sends the whole range to the main table, to bypass a VPN, is not
  * included.
  */
-export function ownRules(rules: readonly RoutingRule[]): RoutingRule[] {
+export function selectReplyRules(rules: readonly RoutingRule[]): RoutingRule[] {
   const ranges = rules
-    .filter(({ table }) => table === ANSWER_TABLE)
+    .filter(({ table }) => table === REPLY_ROUTING_TABLE)
     .map(({ destination }) => formatCidr(destination));
   return rules.filter(
-    ({ protocol, table, source, destination, longerThan }) =>
-      (protocol === ROUTING_PROTOCOL && table !== UNDERLAY_TABLE && table !== LAN_TABLE) ||
-      table === ANSWER_TABLE ||
+    ({ protocol, table, source, destination, suppressPrefixLength }) =>
+      (protocol === ROUTING_PROTOCOL &&
+        table !== UNDERLAY_ROUTING_TABLE &&
+        table !== LAN_ROUTING_TABLE) ||
+      table === REPLY_ROUTING_TABLE ||
       (table === RT_TABLE_MAIN &&
         ranges.includes(formatCidr(destination)) &&
-        (source.prefixLength > 0 || longerThan !== null)),
+        (source.prefixLength > 0 || suppressPrefixLength !== null)),
   );
 }
 
 const serialise = (rules: readonly RoutingRule[], routes: readonly Route[]): string =>
   JSON.stringify([
-    rules.map(({ priority, source, destination, isOwn, table, longerThan }) => {
-      return [priority, source, destination, isOwn, table, longerThan];
-    }),
+    rules.map(
+      ({ priority, source, destination, isLocalOrigin: isOwn, table, suppressPrefixLength }) => {
+        return [priority, source, destination, isOwn, table, suppressPrefixLength];
+      },
+    ),
     routes.map(({ gateway, device }) => [gateway, device]),
   ]);

@@ -4,14 +4,18 @@
  * traffic to and from the router's ports uses a separate table. That table contains all other
  * routes, including any that the overlay route replaced.
  */
-import { ANSWER_TABLE, ROUTING_PROTOCOL, UNDERLAY_TABLE } from '../../api/host-resources.js';
 import {
-  bitsOf,
+  REPLY_ROUTING_TABLE,
+  ROUTING_PROTOCOL,
+  UNDERLAY_ROUTING_TABLE,
+} from '../../api/host-resources.js';
+import {
+  addressBits,
   type Cidr,
   cidrContains,
   type Family,
-  familyOf,
   formatCidr,
+  ipFamily,
   isLinkLocal,
   parseCidr,
 } from '../../core/ip.js';
@@ -40,7 +44,7 @@ const ANY: Readonly<Record<Family, Cidr>> = { 4: parseCidr('0.0.0.0/0'), 6: pars
 /** The number of consecutive router ports: the mesh, VXLAN and LAN discovery. */
 const PORTS = 3;
 const LOOPBACK = 1;
-const KNOWN_TABLES = [...KERNEL_TABLES, ANSWER_TABLE, UNDERLAY_TABLE];
+const KNOWN_TABLES = [...KERNEL_TABLES, REPLY_ROUTING_TABLE, UNDERLAY_ROUTING_TABLE];
 /**
  * Maximum number of underlay addresses to add rules for. Each rule slows down local route lookups.
  */
@@ -53,14 +57,14 @@ export class UnderlayRoutes {
   #known: readonly Route[] = [];
 
   /** Updates the underlay table and its rules, or removes them if `plan` is null. */
-  keep(netns: NetnsHandle, plan: UnderlayPlan | null): void {
+  sync(netns: NetnsHandle, plan: UnderlayPlan | null): void {
     withNetlink(netns, (netlink) => {
       this.#known = FAMILIES.flatMap((family) => this.#keepFamily(netlink, family, plan));
     });
   }
 
   #keepFamily(netlink: RouteNetlink, family: Family, plan: UnderlayPlan | null): readonly Route[] {
-    const before = netlink.routes(family, UNDERLAY_TABLE);
+    const before = netlink.routes(family, UNDERLAY_ROUTING_TABLE);
     const links = netlink.links();
     const overlay = overlayDevices(links, plan);
     const all = netlink.routes(family).filter((route) => route.device !== 0);
@@ -74,11 +78,11 @@ export class UnderlayRoutes {
     const devices = new Set(links.flatMap(({ index }) => (overlay.has(index) ? [] : index)));
     // After a restart, the replaced routes are only known from the kernel's table.
     const kept = (this.#known.length > 0 ? this.#known : before).filter(
-      ({ destination, device }) => familyOf(destination.address) === family && devices.has(device),
+      ({ destination, device }) => ipFamily(destination.address) === family && devices.has(device),
     );
     const last = { ...UNREACHABLE, destination: ANY[family] };
     const wanted = isDiverted ? unique([...others, ...toOverlay, ...kept, last]) : [];
-    fill(netlink, before, wanted, UNDERLAY_TABLE);
+    syncRouteTable(netlink, before, wanted, UNDERLAY_ROUTING_TABLE);
     const own = isDiverted ? ownAddresses(netlink, family, devices) : [];
     const first = Math.min(
       FIRST_PRIORITY,
@@ -95,18 +99,18 @@ export class UnderlayRoutes {
 }
 
 /** Returns human-readable descriptions of the installed underlay routes and rules. */
-export const underlayRoutes = (netns: NetnsHandle): string[] =>
+export const describeUnderlayRoutes = (netns: NetnsHandle): string[] =>
   withNetlink(netns, (netlink) =>
     FAMILIES.flatMap((family) => [
       ...ownRules(netlink, family).map(({ priority }) => `rule ${priority}`),
       ...netlink
-        .routes(family, UNDERLAY_TABLE)
+        .routes(family, UNDERLAY_ROUTING_TABLE)
         .map(({ destination }) => `${formatCidr(destination)} via the underlay`),
     ]),
   );
 
 const ownRules = (netlink: RouteNetlink, family: Family): readonly RoutingRule[] =>
-  netlink.rules(family).filter(({ table }) => table === UNDERLAY_TABLE);
+  netlink.rules(family).filter(({ table }) => table === UNDERLAY_ROUTING_TABLE);
 
 /**
  * Returns the indexes of the bridge, of interfaces stacked on it such as VLANs, and of tunnels to
@@ -168,7 +172,7 @@ function unique(routes: readonly Route[]): Route[] {
  * Updates a routing table from `before` to `wanted`, keeping the first route to each destination.
  * Returns whether anything changed.
  */
-export function fill(
+export function syncRouteTable(
   netlink: RouteNetlink,
   before: readonly Route[],
   wanted: readonly Route[],
@@ -193,7 +197,7 @@ const ownAddresses = (
     .addresses(family)
     .filter((one) => one.device !== LOOPBACK && underlay.has(one.device) && !isLinkLocal(one))
     .slice(0, MAX_OWN_ADDRESSES)
-    .map(({ address }) => ({ address, prefixLength: bitsOf(address) }));
+    .map(({ address }) => ({ address, prefixLength: addressBits(address) }));
 
 function rulesFor(
   family: Family,
@@ -209,8 +213,13 @@ function rulesFor(
   const dialled = [ports, ...others.map((port) => ({ first: port, last: port }))];
   // Match only locally generated packets. Containers' traffic to the same ports follows the user's
   // route.
-  const any = { source: ANY[family], destination: ANY[family], isOwn: true, longerThan: null };
-  const rule = { ...any, table: UNDERLAY_TABLE, protocol: ROUTING_PROTOCOL };
+  const any = {
+    source: ANY[family],
+    destination: ANY[family],
+    isLocalOrigin: true,
+    suppressPrefixLength: null,
+  };
+  const rule = { ...any, table: UNDERLAY_ROUTING_TABLE, protocol: ROUTING_PROTOCOL };
   return [
     ...sources.map((range) => ({ ...rule, priority: first, sourcePorts: range })),
     ...dialled.map((range) => ({ ...rule, priority: first + 1, destinationPorts: range })),

@@ -7,7 +7,7 @@
 
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { errorText, RequestError } from '../../core/errors.js';
-import { hasAddress, hasCidr, networkTexts, parseHostCidr } from '../../core/host-cidr.js';
+import { formatNetworks, hasAddress, hasCidr, parseHostCidr } from '../../core/host-cidr.js';
 import {
   type Cidr,
   cidrContains,
@@ -18,18 +18,18 @@ import {
   parseCidr,
 } from '../../core/ip.js';
 import type { Bridge } from '../bridge/bridge.js';
-import { neighbourSettings } from '../bridge/sysctls.js';
-import type { FilterWriter, KeptRules } from '../firewall/filter-writer.js';
-import { askersAmong } from '../firewall/foreign-chain-scripts.js';
+import { neighbourSysctls } from '../bridge/sysctls.js';
+import type { FirewallWriter, ManagedTables } from '../firewall/firewall-writer.js';
+import { dnsClientInterfaces } from '../firewall/foreign-chain-scripts.js';
 import { ForeignChains } from '../firewall/foreign-chains.js';
 import {
+  type DnsRedirect,
   type Exposure,
   hostRuleset,
-  type Lans,
-  type NameServerPlace,
+  type LanNetworks,
   NO_LANS,
 } from '../firewall/host-ruleset.js';
-import type { HostModules } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-modules.js';
 import { KERNEL_PORT_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 
@@ -77,10 +77,10 @@ export interface ExposureOptions {
   readonly trustedSubnets: readonly Cidr[];
 }
 
-export class Exposures {
+export class ExposureManager {
   readonly #options: ExposureOptions;
   readonly #bridge: Bridge;
-  readonly #deps: HostModules;
+  readonly #deps: HostDeps;
   /** The exposed addresses, keyed by CIDR. BOUNDED by MAX_EXPOSURES. */
   readonly #exposures = new Map<string, Exposure & { readonly automatic: boolean }>();
   /**
@@ -89,10 +89,10 @@ export class Exposures {
    */
   #withheld: ReadonlyMap<string, string> = new Map();
   /** The host's nftables tables. Their state is the `nft` script that creates them. */
-  readonly #rules: KeptRules<string>;
+  readonly #rules: ManagedTables<string>;
   #neighbours: readonly Ip[] = [];
   #lans = NO_LANS;
-  #nameServer: NameServerPlace | null = null;
+  #nameServer: DnsRedirect | null = null;
   /**
    * The error with which the kernel rejected the DNS redirect rules, or null. While it is set,
    * those rules are omitted.
@@ -105,8 +105,8 @@ export class Exposures {
   constructor(
     options: ExposureOptions,
     bridge: Bridge,
-    deps: HostModules,
-    filter: FilterWriter,
+    deps: HostDeps,
+    filter: FirewallWriter,
     onRepaired: () => void,
   ) {
     this.#options = options;
@@ -158,7 +158,7 @@ export class Exposures {
     const { bridge } = this.#bridge.require();
     const stored = isLegacyBridge ? null : this.#options.store.read();
     const found = this.#deps.twins
-      .reduce(bridge.addresses)
+      .withoutDerived(bridge.addresses)
       .filter((cidr) => !isLinkLocal(cidr))
       .map((cidr) => ({ cidr: formatCidr(cidr), masquerade: true, automatic: false }));
     for (const { cidr, ...rest } of (stored ?? found).slice(0, MAX_EXPOSURES)) {
@@ -168,7 +168,7 @@ export class Exposures {
     if (isLegacyBridge || (stored === null && found.length > 0))
       this.#options.store.write(this.list());
     const { ip, netns, twins } = this.#deps;
-    const { stale } = twins.review(
+    const { stale } = twins.diff(
       bridge.addresses,
       this.list().map(({ cidr }) => parseCidr(cidr)),
     );
@@ -180,7 +180,7 @@ export class Exposures {
   }
 
   /** Starts maintaining the host's nftables tables. Call this after `adopt`. */
-  async layRules(): Promise<void> {
+  async installRules(): Promise<void> {
     this.#rules.start();
     await this.#applyRules();
   }
@@ -230,14 +230,14 @@ export class Exposures {
       others.map((one) => parseCidr(one.cidr)),
       cidr,
     );
-    const leaving = isShared ? [cidr] : twins.complete([cidr]);
+    const leaving = isShared ? [cidr] : twins.withDerived([cidr]);
     const present = bridge.addresses.filter((one) =>
       isIpv6(one.address) ? hasAddress(leaving, one) : hasCidr(leaving, one),
     );
     if (present.length > 0) {
       // Set promote_secondaries first, or the kernel would also delete the other addresses in the
       // subnet.
-      sysctl.writeAll(netns.host, neighbourSettings(bridge.name));
+      sysctl.writeAll(netns.host, neighbourSysctls(bridge.name));
       ip.change(
         netns.host,
         present.map((one) => ({ deleteAddress: one, dev: bridge.name })),
@@ -298,13 +298,13 @@ export class Exposures {
    */
   #missing({ addresses }: LinkState, exposed: Cidr): readonly Cidr[] {
     return this.#deps.twins
-      .complete([exposed])
+      .withDerived([exposed])
       .filter((cidr) => !(isIpv6(cidr.address) ? hasAddress : hasCidr)(addresses, cidr));
   }
 
   #add({ name }: LinkState, addresses: readonly Cidr[]): void {
     const { ip, netns, sysctl } = this.#deps;
-    sysctl.writeAll(netns.host, neighbourSettings(name, addresses));
+    sysctl.writeAll(netns.host, neighbourSysctls(name, addresses));
     ip.change(
       netns.host,
       addresses.map((cidr) => ({ addAddress: cidr, dev: name })),
@@ -321,13 +321,13 @@ export class Exposures {
     await this.#applyRules();
   }
 
-  async setLans(lans: Lans): Promise<void> {
+  async setLans(lans: LanNetworks): Promise<void> {
     if (JSON.stringify(lans) === JSON.stringify(this.#lans)) return;
     this.#lans = lans;
     await this.#applyRules();
   }
 
-  async setNameServer(server: NameServerPlace): Promise<void> {
+  async setNameServer(server: DnsRedirect): Promise<void> {
     if (JSON.stringify(server) === JSON.stringify(this.#nameServer)) return;
     this.#nameServer = server;
     this.#dnsRedirectError = null;
@@ -387,7 +387,7 @@ export class Exposures {
     const { bridge, dockerBridges, apiPorts, meshPort, expectNpc } = this.#options;
     const { trustedSubnets } = this.#options;
     const hasKernelPort = links.some(({ name }) => name === KERNEL_PORT_NAME);
-    const containerBridges = askersAmong(links, bridge, dockerBridges).slice(1);
+    const containerBridges = dnsClientInterfaces(links, bridge, dockerBridges).slice(1);
     const others = links.filter(
       ({ name }) => name !== 'lo' && name !== bridge && !containerBridges.includes(name),
     );
@@ -406,7 +406,7 @@ export class Exposures {
       hasIpv6: this.#deps.hasIpv6,
       nameServer: this.#hasDnsRedirect ? this.#nameServer : null,
       hasForeignNat: this.#foreign.hasNat,
-      hasFreeVxlan: this.#foreign.isInputOpen && hasKernelPort,
+      canUntrackVxlan: this.#foreign.isInputOpen && hasKernelPort,
       underlay: hasKernelPort ? this.#underlayAmong(others) : null,
     });
   }
@@ -415,7 +415,7 @@ export class Exposures {
   #underlayAmong(links: readonly LinkState[]): LinkState | null {
     const { ip, netns } = this.#deps;
     const [neighbour] = this.#neighbours;
-    const device = neighbour === undefined ? null : ip.deviceTo(netns.host, neighbour);
+    const device = neighbour === undefined ? null : ip.egressDevice(netns.host, neighbour);
     // Neighbours are not known for the first 30 s, so fall back to the first interface with an
     // address.
     const isUnderlay = ({ name, addresses }: LinkState): boolean =>
@@ -430,7 +430,7 @@ export class Exposures {
   #withDerivedIpv6(): readonly Exposure[] {
     const { twins } = this.#deps;
     return [...this.#exposures.values()].flatMap(({ cidr, masquerade }) =>
-      twins.complete([cidr]).map((one) => {
+      twins.withDerived([cidr]).map((one) => {
         return { cidr: one, masquerade: masquerade && !cidrContains(GLOBAL_IPV6, one.address) };
       }),
     );
@@ -441,6 +441,6 @@ export class Exposures {
   }
 
   #networks(): string[] {
-    return networkTexts(this.#withDerivedIpv6().map(({ cidr }) => cidr));
+    return formatNetworks(this.#withDerivedIpv6().map(({ cidr }) => cidr));
   }
 }

@@ -2,7 +2,7 @@
 import { errorText } from '../../core/errors.js';
 import { hasCidr, parseHostCidr } from '../../core/host-cidr.js';
 import {
-  bitsOf,
+  addressBits,
   type Cidr,
   cidrContains,
   type Ip,
@@ -10,16 +10,16 @@ import {
   networkOf,
   parseCidr,
 } from '../../core/ip.js';
-import type { HostModules } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-modules.js';
 import type { RouteState } from '../linux/link-state.js';
 import type { AddressCheck, ExposureRecord } from './exposures.js';
 import {
-  divertedParts,
-  networkFault,
-  routesElsewhere,
-  routesInto,
-  ruledAway,
-  widerRouteFault,
+  describeAddressConflicts,
+  describeOverlappingRoutes,
+  divertingRouteWarnings,
+  divertingRuleWarnings,
+  findSubnetConflict,
+  findWiderRouteConflict,
 } from './route-conflicts.js';
 
 /** Route checks are disabled on hosts with more routes than this, such as Internet routers. */
@@ -27,7 +27,7 @@ const MAX_ROUTES = 20_000;
 /** Maximum number of distinct peer ports. Each one needs a routing rule. */
 const MAX_PEER_PORTS = 16;
 
-export interface HostRoutesDeps extends Pick<HostModules, 'ip' | 'netns' | 'twins' | 'env'> {
+export interface HostRoutesDeps extends Pick<HostDeps, 'ip' | 'netns' | 'twins' | 'env'> {
   /** Returns this host's overlay addresses. */
   readonly exposures: () => readonly ExposureRecord[];
   /** Returns the underlay addresses of the other hosts in the mesh. */
@@ -71,12 +71,13 @@ export class HostRoutes {
     this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
     const exposed = this.#exposed();
     this.#restore(exposed, all);
-    const parts = divertedParts(exposed, foreign);
-    const deviceTo = (address: Ip): string => ip.deviceTo(netns.host, address);
-    const diverted = parts.length > 0 ? parts : ruledAway(exposed, this.#bridge, deviceTo);
+    const parts = divertingRouteWarnings(exposed, foreign);
+    const deviceTo = (address: Ip): string => ip.egressDevice(netns.host, address);
+    const diverted =
+      parts.length > 0 ? parts : divertingRuleWarnings(exposed, this.#bridge, deviceTo);
     health.set('overlay route conflicts', diverted);
-    this.#keepUnderlay(exposed);
-    this.leadAnswers(true);
+    this.#syncUnderlayRoutes(exposed);
+    this.syncReplyRoutes(true);
   }
 
   /**
@@ -89,7 +90,8 @@ export class HostRoutes {
     const dev = this.#bridge;
     const destinations = routes.map(({ destination }) => destination);
     const bare = exposed.filter(
-      (cidr) => cidr.prefixLength < bitsOf(cidr.address) && !hasCidr(destinations, networkOf(cidr)),
+      (cidr) =>
+        cidr.prefixLength < addressBits(cidr.address) && !hasCidr(destinations, networkOf(cidr)),
     );
     const bridge = bare.length === 0 ? null : ip.link(netns.host, dev);
     // If the bridge is in a VRF, its routes are not in the main table.
@@ -107,14 +109,14 @@ export class HostRoutes {
    * Keeps mesh traffic on the underlay. Otherwise a default route over the overlay would disconnect
    * this host.
    */
-  #keepUnderlay(exposed: readonly Cidr[]): void {
+  #syncUnderlayRoutes(exposed: readonly Cidr[]): void {
     const { ip, netns } = this.#deps;
     const { health } = this.#deps.env;
     const ports = { meshPort: this.#meshPort, peerPorts: this.#peerPorts };
     const plan = { bridge: this.#bridge, overlay: exposed, ...ports };
     let warning: string | null = null;
     try {
-      ip.keepUnderlay(netns.host, plan);
+      ip.syncUnderlayRoutes(netns.host, plan);
     } catch (error) {
       warning = `failed to install routing rules (${errorText(error)}); a route over the overlay may disconnect this host from its peers`;
     }
@@ -126,7 +128,7 @@ export class HostRoutes {
    * This only applies if all overlay addresses are automatic, because an explicitly exposed host
    * may route traffic for workloads, which look the same as those clients.
    */
-  leadAnswers(routesChanged = false): void {
+  syncReplyRoutes(routesChanged = false): void {
     const { ip, netns, exposures } = this.#deps;
     const { health } = this.#deps.env;
     const all = exposures();
@@ -136,7 +138,7 @@ export class HostRoutes {
     const own = isWanted ? all.find(({ cidr }) => !isIpv6(parseCidr(cidr).address)) : undefined;
     let warning: string | null = null;
     try {
-      ip.leadAnswers(netns.host, own === undefined ? null : parseCidr(own.cidr), routesChanged);
+      ip.syncReplyRoutes(netns.host, own === undefined ? null : parseCidr(own.cidr), routesChanged);
     } catch (error) {
       warning = `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`;
     }
@@ -154,11 +156,11 @@ export class HostRoutes {
       .map(networkOf)
       .find((cidr) => cidrContains(cidr, address));
     if (network === undefined) return null;
-    return ip.deviceTo(netns.host, address) === this.#bridge ? network : null;
+    return ip.egressDevice(netns.host, address) === this.#bridge ? network : null;
   }
 
   /** Describes the host that uses the address on the underlay, or returns null if none is known. */
-  machineWith(address: Ip): string | null {
+  describeUnderlayOwner(address: Ip): string | null {
     const { ip, netns, neighbours } = this.#deps;
     const own = ip
       .links(netns.host)
@@ -176,34 +178,34 @@ export class HostRoutes {
     const others = ip.links(netns.host).filter(({ name }) => name !== this.#bridge);
     const own = others.flatMap(({ addresses }) => addresses);
     const foreign = this.#foreign();
-    return (cidr) => networkFault(cidr, foreign, own, neighbours());
+    return (cidr) => findSubnetConflict(cidr, foreign, own, neighbours());
   }
 
   /**
    * Returns the reason why an automatic address would shadow part of a wider route, or null if it
    * would not.
    */
-  widerFault(cidr: Cidr): string | null {
-    return widerRouteFault(cidr, this.#foreign());
+  widerRouteConflict(cidr: Cidr): string | null {
+    return findWiderRouteConflict(cidr, this.#foreign());
   }
 
   /** Returns a message for each address that is covered by a route through another interface. */
-  clashes(cidrs: readonly string[]): string[] {
+  conflicts(cidrs: readonly string[]): string[] {
     const foreign = this.#foreign();
-    return cidrs.flatMap((text) => routesElsewhere(parseHostCidr(text), foreign));
+    return cidrs.flatMap((text) => describeAddressConflicts(parseHostCidr(text), foreign));
   }
 
   /**
    * Describes the host's other routes that overlap the network, for example `10.40.0.0/16 over
    * "eth1"`.
    */
-  into(network: Cidr): string[] {
-    return routesInto(network, this.#foreign());
+  describeOverlaps(network: Cidr): string[] {
+    return describeOverlappingRoutes(network, this.#foreign());
   }
 
   #exposed(): readonly Cidr[] {
     const { twins, exposures } = this.#deps;
-    return twins.complete(exposures().map(({ cidr }) => parseCidr(cidr)));
+    return twins.withDerived(exposures().map(({ cidr }) => parseCidr(cidr)));
   }
 
   #routes(): readonly RouteState[] {

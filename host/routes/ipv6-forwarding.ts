@@ -2,15 +2,15 @@
  * Checks whether this host forwards IPv6 between the overlay and other networks. The router never
  * enables forwarding itself, because the setting affects all of the host's networks.
  */
-import type { HostModules } from '../linux/host-modules.js';
+import type { HostDeps } from '../linux/host-modules.js';
 import { isDefaultRoute } from '../linux/link-state.js';
 
 const ALL_IPV6 = 'net/ipv6/conf/all/forwarding';
 
 export class Ipv6Forwarding {
-  readonly #deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl'>;
+  readonly #deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl'>;
 
-  constructor(deps: Pick<HostModules, 'ip' | 'netns' | 'sysctl'>) {
+  constructor(deps: Pick<HostDeps, 'ip' | 'netns' | 'sysctl'>) {
     this.#deps = deps;
   }
 
@@ -23,7 +23,7 @@ export class Ipv6Forwarding {
    * default route. The suggested command sets `accept_ra` to 2 first, because enabling forwarding
    * would otherwise discard default routes learned from router advertisements.
    */
-  get fault(): string | null {
+  get warning(): string | null {
     const { ip, netns } = this.#deps;
     const routes = ip.routes(netns.host, 6).filter(isDefaultRoute);
     const devices = [...new Set(routes.flatMap(({ device }) => device || []))];

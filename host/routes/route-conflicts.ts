@@ -17,7 +17,7 @@ const isSame = (a: Cidr, b: Cidr): boolean =>
   a.address === b.address && a.prefixLength === b.prefixLength;
 
 /** Describes the routes that overlap the network, for example `10.40.0.0/16 over "eth1"`. */
-export function routesInto(network: Cidr, foreign: readonly RouteState[]): string[] {
+export function describeOverlappingRoutes(network: Cidr, foreign: readonly RouteState[]): string[] {
   return foreign
     .filter((route) => !isDefaultRoute(route))
     .filter(
@@ -38,7 +38,7 @@ export function routesInto(network: Cidr, foreign: readonly RouteState[]): strin
 }
 
 /** Returns a message for each route that sends the address to another interface. */
-export function routesElsewhere(cidr: Cidr, foreign: readonly RouteState[]): string[] {
+export function describeAddressConflicts(cidr: Cidr, foreign: readonly RouteState[]): string[] {
   return foreign
     .filter((route) => !isDefaultRoute(route) && cidrContains(route.destination, cidr.address))
     .map(({ destination, device }) => {
@@ -55,7 +55,7 @@ export function routesElsewhere(cidr: Cidr, foreign: readonly RouteState[]): str
  * @param own This host's addresses on those interfaces.
  * @param routers The underlay addresses of the connected peers.
  */
-export function networkFault(
+export function findSubnetConflict(
   cidr: Cidr,
   foreign: readonly RouteState[],
   own: readonly Cidr[] = [],
@@ -101,7 +101,7 @@ export function networkFault(
  * 10.0.0.0/8, or null if it would not.
  * @param foreign The routes through interfaces other than the bridge.
  */
-export function widerRouteFault(cidr: Cidr, foreign: readonly RouteState[]): string | null {
+export function findWiderRouteConflict(cidr: Cidr, foreign: readonly RouteState[]): string | null {
   const network = networkOf(cidr);
   const wider = foreign.find(
     (route) =>
@@ -120,7 +120,10 @@ export function widerRouteFault(cidr: Cidr, foreign: readonly RouteState[]): str
  * VPN or a Wi-Fi network.
  * @param exposed This host's overlay addresses.
  */
-export function divertedParts(exposed: readonly Cidr[], foreign: readonly RouteState[]): string[] {
+export function divertingRouteWarnings(
+  exposed: readonly Cidr[],
+  foreign: readonly RouteState[],
+): string[] {
   const networks = [...new Map(exposed.map((cidr) => [formatCidr(networkOf(cidr)), cidr]))];
   return networks.flatMap(([shown, cidr]) =>
     foreign
@@ -142,7 +145,7 @@ export function divertedParts(exposed: readonly Cidr[], foreign: readonly RouteS
  * such rules, which take precedence over the main table.
  * @param deviceTo Returns the egress interface for an address.
  */
-export function ruledAway(
+export function divertingRuleWarnings(
   exposed: readonly Cidr[],
   bridge: string,
   deviceTo: (address: Ip) => string,

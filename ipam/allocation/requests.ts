@@ -16,21 +16,21 @@ import {
   type IpamResult,
   type RequestId,
 } from '../interfaces.js';
-import type { Outbox } from '../outbox.js';
+import type { IpamActionQueue } from '../outbox.js';
 import { encodeUnicast } from '../peers/codec.js';
-import type { Peers } from '../peers/peers.js';
+import type { IpamPeerTable } from '../peers/peers.js';
 import type { RangeHandshakes } from '../peers/range-handshake.js';
 import {
   type AddressRange,
+  cidrToHostRange,
+  cidrToRange,
   formatRangeAsCidr,
-  hostRangeOf,
-  overlaps,
-  rangeOf,
-  sizeOf,
+  rangeSize,
+  rangesOverlap,
 } from '../space/range.js';
 import { TICK_MS } from '../tuning.js';
-import type { Holdings } from './holdings.js';
-import { Searches } from './space-searches.js';
+import type { AllocationState } from './allocation-state.js';
+import { SpaceSearches } from './space-searches.js';
 
 const MAX_REQUESTS = 20_000;
 /** Number of attempts after which a claim fails if the address's owner is unreachable. */
@@ -50,10 +50,10 @@ export interface PendingClaim extends ClaimRequest {
   askedAtMs: number;
 }
 
-export interface RequestsModules {
-  readonly holdings: Holdings;
-  readonly peers: Peers;
-  readonly outbox: Outbox;
+export interface PendingRequestsDeps {
+  readonly holdings: AllocationState;
+  readonly peers: IpamPeerTable;
+  readonly outbox: IpamActionQueue;
   readonly handshakes: RangeHandshakes;
   readonly random: Random;
   /** Called when a request needs a ring and none exists yet. */
@@ -65,20 +65,20 @@ export interface RequestsModules {
   readonly count: (event: string) => void;
 }
 
-export class Requests {
-  readonly #modules: RequestsModules;
+export class PendingRequests {
+  readonly #deps: PendingRequestsDeps;
   /**
    * Pending requests, in arrival order. The three collections together are BOUNDED by MAX_REQUESTS.
    */
   readonly primes = new Set<RequestId>();
   readonly claims = new Map<RequestId, PendingClaim>();
   readonly allocates = new Map<RequestId, PendingAllocate>();
-  readonly #searches = new Searches();
+  readonly #searches = new SpaceSearches();
   /** Number of locally owned addresses at the last retry. */
   #ownedCount = 0;
 
-  constructor(modules: RequestsModules) {
-    this.#modules = modules;
+  constructor(deps: PendingRequestsDeps) {
+    this.#deps = deps;
   }
 
   get size(): number {
@@ -91,8 +91,8 @@ export class Requests {
 
   allocate(id: RequestId, request: AllocateRequest & { subnet: Cidr }, nowMs: number): void {
     const { subnet } = request;
-    const { ring } = this.#modules.holdings;
-    if (!overlaps(rangeOf(subnet), ring.range)) {
+    const { ring } = this.#deps.holdings;
+    if (!rangesOverlap(cidrToRange(subnet), ring.range)) {
       const universe = formatRangeAsCidr(ring.range);
       const text = `range ${formatCidr(subnet)} out of bounds: ${universe}`;
       this.#complete(id, { status: 'failed', code: 'ipam-out-of-range', text });
@@ -121,7 +121,7 @@ export class Requests {
     else if (this.primes.has(id)) this.#cancelled(id, 'Prime request');
   }
 
-  cancelOf(ident: string): void {
+  cancelRequestsFor(ident: string): void {
     for (const [id, request] of this.allocates) if (request.ident === ident) this.cancel(id);
     for (const [id, request] of this.claims) if (request.ident === ident) this.cancel(id);
   }
@@ -137,7 +137,7 @@ export class Requests {
    * changes.
    */
   retry(nowMs: number): void {
-    const { usedCount, freeCount } = this.#modules.holdings.space;
+    const { usedCount, freeCount } = this.#deps.holdings.space;
     // Local space has grown, so a space request was granted. Restart the searches in case more is
     // needed.
     if (usedCount + freeCount > this.#ownedCount) this.#searches.clear();
@@ -181,9 +181,9 @@ export class Requests {
   }
 
   handleDenied(range: AddressRange, peer: PeerName, nowMs: number): void {
-    const { holdings } = this.#modules;
+    const { holdings } = this.#deps;
     this.#searches.handleDenied(range, peer);
-    if (sizeOf(range) === 1 && holdings.ring.ownerOf(range.start) === peer) {
+    if (rangeSize(range) === 1 && holdings.ring.ownerOf(range.start) === peer) {
       for (const [id, { cidr }] of this.claims) {
         if (cidr.address === range.start) this.#failClaim(id, cidr, peer, '');
       }
@@ -197,10 +197,10 @@ export class Requests {
    * the handshake. A legacy peer is sent one space request per address.
    */
   claimStranded(nowMs: number): void {
-    const { holdings, peers, handshakes } = this.#modules;
+    const { holdings, peers, handshakes } = this.#deps;
     const { stranded } = holdings.owned;
     if (stranded.size === 0) return;
-    if (holdings.ring.isEmpty) this.#modules.onRingNeeded();
+    if (holdings.ring.isEmpty) this.#deps.onRingNeeded();
     const v3Owners = new Set<PeerName>();
     let asked = 0;
     for (const [address, { duplicate, askedAtMs }] of stranded) {
@@ -208,11 +208,11 @@ export class Requests {
       const pauseMs = duplicate ? 12 * TICK_MS : TICK_MS;
       if (owner === UNKNOWN_PEER || nowMs - askedAtMs < pauseMs || !peers.isReachable(owner))
         continue;
-      if (handshakes.isOn && peers.healers.has(owner)) {
+      if (handshakes.isOn && peers.v3Peers.has(owner)) {
         v3Owners.add(owner);
         continue;
       }
-      if (this.#modules.isHeld() || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
+      if (this.#deps.isHeld() || asked >= MAX_STRANDED_REQUESTS_PER_TICK) continue;
       holdings.owned.noteAsked(address, nowMs);
       this.#ask(owner, { start: address, end: address + 1 });
       asked++;
@@ -221,14 +221,14 @@ export class Requests {
   }
 
   #tryPrime(id: RequestId): void {
-    if (this.#modules.holdings.ring.isEmpty) this.#modules.onRingNeeded();
-    if (this.#modules.holdings.ring.isEmpty || !this.primes.has(id)) return;
+    if (this.#deps.holdings.ring.isEmpty) this.#deps.onRingNeeded();
+    if (this.#deps.holdings.ring.isEmpty || !this.primes.has(id)) return;
     this.#complete(id, { status: 'granted', request: 'prime' });
   }
 
   #hasAddress({ ident, subnet }: PendingAllocate): boolean {
-    const { owned } = this.#modules.holdings;
-    return ident !== ANONYMOUS_IDENT && owned.find(ident, rangeOf(subnet)) !== undefined;
+    const { owned } = this.#deps.holdings;
+    return ident !== ANONYMOUS_IDENT && owned.find(ident, cidrToRange(subnet)) !== undefined;
   }
 
   /**
@@ -236,23 +236,23 @@ export class Requests {
    * have to wait.
    */
   #tryAllocate(id: RequestId, request: PendingAllocate, nowMs: number): boolean {
-    const { holdings, outbox } = this.#modules;
+    const { holdings, outbox } = this.#deps;
     const { ident, subnet, watched } = request;
     const { prefixLength } = subnet;
-    const known = holdings.owned.find(ident, rangeOf(subnet));
+    const known = holdings.owned.find(ident, cidrToRange(subnet));
     if (ident !== ANONYMOUS_IDENT && known !== undefined) {
       if (watched) holdings.owned.watch(ident);
       const cidr = { address: known.address, prefixLength };
       this.#complete(id, { status: 'granted', request: 'allocate', cidr, fresh: false });
       return true;
     }
-    if (holdings.ring.isEmpty) this.#modules.onRingNeeded();
+    if (holdings.ring.isEmpty) this.#deps.onRingNeeded();
     // `onRingNeeded` may have reached consensus synchronously and completed this request.
     if (!this.allocates.has(id)) return true;
-    if (holdings.ring.isEmpty || this.#modules.isHeld()) return false;
-    const address = holdings.takeAddress(hostRangeOf(subnet));
+    if (holdings.ring.isEmpty || this.#deps.isHeld()) return false;
+    const address = holdings.takeAddress(cidrToHostRange(subnet));
     if (address === null) {
-      this.#search(rangeOf(subnet), nowMs);
+      this.#search(cidrToRange(subnet), nowMs);
       return false;
     }
     const cidr = { address, prefixLength };
@@ -264,7 +264,7 @@ export class Requests {
 
   /** Requests space within a subnet from one peer at a time. */
   #search(range: AddressRange, nowMs: number): void {
-    const { holdings, peers, random } = this.#modules;
+    const { holdings, peers, random } = this.#deps;
     const candidates = {
       isReachable: (peer: PeerName) => peers.isReachable(peer),
       rank: () => holdings.ring.peersToAsk(range, random),
@@ -274,12 +274,12 @@ export class Requests {
   }
 
   #ask(peer: PeerName, range: AddressRange): void {
-    this.#modules.count('ipam-space-requests-sent');
-    this.#modules.outbox.unicast(peer, encodeUnicast({ type: 'space-request', range }));
+    this.#deps.count('ipam-space-requests-sent');
+    this.#deps.outbox.unicast(peer, encodeUnicast({ type: 'space-request', range }));
   }
 
   #tryClaim(id: RequestId, claim: PendingClaim, nowMs: number): void {
-    const { holdings } = this.#modules;
+    const { holdings } = this.#deps;
     const { cidr, optimistic } = claim;
     const { address } = cidr;
     if (this.#tryHeld(id, claim)) return;
@@ -293,14 +293,14 @@ export class Requests {
       this.#complete(id, { status: 'failed', code: 'ipam-anycast-in-range', text });
       return;
     }
-    if (holdings.ring.isEmpty) this.#modules.onRingNeeded();
+    if (holdings.ring.isEmpty) this.#deps.onRingNeeded();
     if (!this.claims.has(id)) return;
     const owner = holdings.ring.ownerOf(address);
     if (owner === UNKNOWN_PEER) {
       if (optimistic) this.#grantOptimistically(id, claim);
     } else if (!holdings.space.owns(address)) {
       this.#askForClaim(id, claim, owner, nowMs);
-    } else if (this.#modules.isHeld()) {
+    } else if (this.#deps.isHeld()) {
       return;
     } else if (holdings.space.claim(address)) {
       this.#grantClaim(id, claim);
@@ -315,7 +315,7 @@ export class Requests {
    * peers are asked whether they use it.
    */
   #tryOutside(id: RequestId, claim: PendingClaim, nowMs: number): void {
-    const { handshakes, peers } = this.#modules;
+    const { handshakes, peers } = this.#deps;
     const isShared = claim.anycast === true;
     const user = isShared ? null : handshakes.shared.inquire(claim.cidr.address, nowMs);
     if (user === undefined) return;
@@ -334,7 +334,7 @@ export class Requests {
    * claim was completed.
    */
   #tryHeld(id: RequestId, { ident, cidr, watched }: PendingClaim): boolean {
-    const { holdings } = this.#modules;
+    const { holdings } = this.#deps;
     const holder = holdings.owned.holderOf(cidr.address);
     if (holder === undefined) return false;
     const inside = holdings.isInUniverse(cidr.address);
@@ -344,7 +344,7 @@ export class Requests {
       this.#complete(id, { status: 'granted', request: 'claim', fresh: false });
       return true;
     }
-    if (!inside && this.#modules.hasEnded(holder)) {
+    if (!inside && this.#deps.hasEnded(holder)) {
       holdings.release(holder, cidr.address);
       return false;
     }
@@ -360,7 +360,7 @@ export class Requests {
 
   #askForClaim(id: RequestId, claim: PendingClaim, owner: PeerName, nowMs: number): void {
     const { address } = claim.cidr;
-    if (!this.#modules.peers.isReachable(owner)) {
+    if (!this.#deps.peers.isReachable(owner)) {
       const reason = ` - unknown relay destination: ${formatPeerName(owner)}`;
       if (claim.optimistic) this.#grantOptimistically(id, claim);
       else if (claim.tries >= MAX_CLAIM_TRIES) this.#failClaim(id, claim.cidr, owner, reason);
@@ -372,7 +372,7 @@ export class Requests {
   }
 
   #failClaim(id: RequestId, cidr: Cidr, owner: PeerName, reason: string): void {
-    const nickname = this.#modules.peers.nicknames.get(owner);
+    const nickname = this.#deps.peers.nicknames.get(owner);
     const who = formatPeerName(owner) + (nickname === undefined ? '' : ` (${nickname})`);
     const text = `address ${formatCidr(cidr)} is owned by other peer ${who}${reason}`;
     const code = reason === '' ? 'ipam-owned-by-peer' : 'ipam-unreachable-owner';
@@ -380,8 +380,8 @@ export class Requests {
   }
 
   #grantClaim(id: RequestId, { ident, cidr, watched, anycast }: PendingClaim): void {
-    this.#modules.holdings.hold(ident, cidr, watched, anycast);
-    this.#modules.outbox.save();
+    this.#deps.holdings.hold(ident, cidr, watched, anycast);
+    this.#deps.outbox.save();
     this.#complete(id, { status: 'granted', request: 'claim', fresh: true });
   }
 
@@ -390,14 +390,14 @@ export class Requests {
    * keeps being requested from the owner.
    */
   #grantOptimistically(id: RequestId, claim: PendingClaim): void {
-    this.#modules.holdings.hold(claim.ident, claim.cidr, claim.watched);
-    this.#modules.holdings.owned.strand(claim.cidr.address);
-    this.#modules.outbox.save();
+    this.#deps.holdings.hold(claim.ident, claim.cidr, claim.watched);
+    this.#deps.holdings.owned.strand(claim.cidr.address);
+    this.#deps.outbox.save();
     this.#complete(id, { status: 'granted', request: 'claim', fresh: true });
   }
 
   #noteDuplicate(address: Ipv4, owner: PeerName): void {
-    const { holdings, outbox, peers, count } = this.#modules;
+    const { holdings, outbox, peers, count } = this.#deps;
     const stranded = holdings.owned.stranded.get(address);
     if (stranded === undefined || stranded.duplicate) return;
     holdings.owned.markDuplicate(address);
@@ -412,7 +412,7 @@ export class Requests {
   /** Cancels the searches for subnets that have no pending requests. */
   #dropSearches(): void {
     const wanted = new Set(
-      [...this.allocates.values()].map(({ subnet }) => formatRangeAsCidr(rangeOf(subnet))),
+      [...this.allocates.values()].map(({ subnet }) => formatRangeAsCidr(cidrToRange(subnet))),
     );
     this.#searches.keep((key) => wanted.has(key));
   }
@@ -423,10 +423,10 @@ export class Requests {
 
   #complete(id: RequestId, result: IpamResult): void {
     const claim = this.claims.get(id);
-    if (claim !== undefined) this.#modules.handshakes.shared.endInquiry(claim.cidr.address);
+    if (claim !== undefined) this.#deps.handshakes.shared.endInquiry(claim.cidr.address);
     this.primes.delete(id);
     this.claims.delete(id);
     this.allocates.delete(id);
-    this.#modules.outbox.complete(id, result);
+    this.#deps.outbox.complete(id, result);
   }
 }

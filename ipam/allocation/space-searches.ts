@@ -23,12 +23,12 @@ interface Search {
   readonly denied: Set<PeerName>;
 }
 
-export interface SearchPeers {
+export interface SpaceSearchCandidates {
   isReachable(peer: PeerName): boolean;
   rank(): readonly PeerName[];
 }
 
-export class Searches {
+export class SpaceSearches {
   /** Searches, keyed by formatted range. BOUNDED by the number of subnets with pending requests. */
   readonly #searches = new Map<string, Search>();
 
@@ -37,7 +37,7 @@ export class Searches {
    * @param peers `rank` lists the peers with space in the range, best first. It is only called when
    *   a request is due.
    */
-  choose(range: AddressRange, peers: SearchPeers, nowMs: number): PeerName | null {
+  choose(range: AddressRange, peers: SpaceSearchCandidates, nowMs: number): PeerName | null {
     const key = formatRangeAsCidr(range);
     const search = this.#searches.get(key) ?? { range, asked: null, denied: new Set() };
     this.#searches.set(key, search);

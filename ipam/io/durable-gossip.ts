@@ -4,10 +4,10 @@
  * that case, so that peers never depend on a change that a power failure could undo.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import type { GossipChannel, GossipData, StateParts } from '../../mesh/gossip-channel.js';
+import type { DigestibleState, GossipChannel, GossipData } from '../../mesh/gossip-channel.js';
 
 export class DurableGossip implements GossipChannel {
-  readonly parts: StateParts | undefined;
+  readonly parts: DigestibleState | undefined;
   readonly #channel: GossipChannel;
   readonly #run: <T>(input: () => T) => T | undefined;
   /** The last persisted state, encoded as gossip. */

@@ -13,29 +13,29 @@ import { errorCode, errorText, RequestError } from '../../core/errors.js';
 import { expectHostAddress } from '../../core/host-cidr.js';
 import { type Cidr, type Ip, isIpv6 } from '../../core/ip.js';
 import { formatIpv4, toCidr, toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
-import { Ipv6Twins } from '../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Logger } from '../../core/log.js';
 import type { Mac } from '../../core/mac.js';
 import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
 import type {
   AllocateRequest,
   ClaimRequest,
+  ExistingAllocation,
   IpamAction,
   IpamChange,
   IpamFinding,
-  IpamMachine,
   IpamResult,
   IpamSnapshot,
+  IpamStateMachine,
   IpamStatus,
   OwnedAddresses,
-  PreClaim,
-  RemovalOptions,
+  PeerRemovalOptions,
   RequestId,
-  StrandedStatus,
+  StrandedAddressStatus,
 } from '../interfaces.js';
-import { joinChanges } from '../snapshot.js';
+import { mergeIpamChanges } from '../snapshot.js';
 import { DurableGossip } from './durable-gossip.js';
-import { type Clocks, judgeStandstill } from './standstill.js';
+import { type ClockReadings, detectStall } from './stall-detection.js';
 
 /** Maximum duration of a single timer. Longer waits are split into several timers. */
 const MAX_SLEEP_MS = 24 * 3600 * 1000;
@@ -66,7 +66,7 @@ export interface AddressProber {
    * Returns the MAC address of the device that uses the address, or null if no device replies.
    * @param next Returns up to `count` addresses that are likely to be allocated next.
    */
-  whoUses(address: Ip, next: (count: number) => readonly Ip[]): Promise<Mac | null>;
+  findOwner(address: Ip, next: (count: number) => readonly Ip[]): Promise<Mac | null>;
   /**
    * Checks that no device uses the address.
    * @throws {RequestError} `address-in-use` if a device replies.
@@ -74,16 +74,16 @@ export interface AddressProber {
   expectUnused(cidr: Cidr): Promise<void>;
 }
 
-export interface IpamRunnerModules {
-  readonly machine: IpamMachine;
+export interface IpamRunnerDeps {
+  readonly machine: IpamStateMachine;
   readonly store: IpamStore;
   readonly clock: Clock;
-  readonly readClocks: () => Clocks;
+  readonly readClocks: () => ClockReadings;
   readonly log: Logger;
   /** If omitted, addresses are allocated without probing the network first. */
   readonly prober?: AddressProber;
   /** Maps IPv4 addresses to derived IPv6 addresses. If omitted, only IPv4 is supported. */
-  readonly twins?: Ipv6Twins;
+  readonly twins?: Ipv6Mapping;
 }
 
 export interface IpamStoreStatus {
@@ -100,14 +100,18 @@ export interface IpamStoreStatus {
  * Per-request options. Aborting `signal` cancels the request and releases any address that it
  * obtained.
  */
-export interface RequestOptions {
+export interface IpamRequestOptions {
   readonly signal?: AbortSignal;
 }
 
 /** An `AllocateRequest` whose subnet is in string form and may be IPv4 or IPv6. */
-export type AddressWish = Omit<AllocateRequest, 'subnet'> & { readonly subnet: Cidr | null };
+export type AddressAllocationRequest = Omit<AllocateRequest, 'subnet'> & {
+  readonly subnet: Cidr | null;
+};
 /** The addresses allocated to one identifier, in string form. */
-export type HeldAddresses = Omit<OwnedAddresses, 'cidrs'> & { readonly cidrs: readonly Cidr[] };
+export type AllocatedAddresses = Omit<OwnedAddresses, 'cidrs'> & {
+  readonly cidrs: readonly Cidr[];
+};
 export type AddressClaim = Omit<ClaimRequest, 'cidr'> & { readonly cidr: Cidr };
 
 /**
@@ -116,10 +120,10 @@ export type AddressClaim = Omit<ClaimRequest, 'cidr'> & { readonly cidr: Cidr };
  */
 export class IpamRunner {
   /** Called when the address conflict check finishes. See the `arrived` action. */
-  onArrived: (strays: readonly StrandedStatus[]) => void = () => {};
-  readonly #modules: IpamRunnerModules;
+  onArrived: (strays: readonly StrandedAddressStatus[]) => void = () => {};
+  readonly #deps: IpamRunnerDeps;
   readonly #gossip: DurableGossip;
-  readonly #twins: Ipv6Twins;
+  readonly #twins: Ipv6Mapping;
   /** In-flight probes of newly allocated addresses. BOUNDED by the allocator's request limit. */
   readonly #probing = new Map<Ip, Promise<boolean>>();
   /** Completion callbacks of pending requests. BOUNDED by the allocator's request limit. */
@@ -144,18 +148,18 @@ export class IpamRunner {
   #saving: Promise<void> | null = null;
   #stopped = false;
   /** Clock readings taken at the last input. */
-  #clocks: Clocks;
+  #clocks: ClockReadings;
   #stallCount = 0;
   readonly #stopSignal = new AbortController();
   #saves = 0;
   #failures = 0;
   #fault: string | null = null;
 
-  constructor(modules: IpamRunnerModules) {
-    this.#modules = modules;
-    this.#twins = modules.twins ?? new Ipv6Twins(null);
-    this.#clocks = modules.readClocks();
-    this.#gossip = new DurableGossip(modules.machine, (input) => this.#run(input));
+  constructor(deps: IpamRunnerDeps) {
+    this.#deps = deps;
+    this.#twins = deps.twins ?? new Ipv6Mapping(null);
+    this.#clocks = deps.readClocks();
+    this.#gossip = new DurableGossip(deps.machine, (input) => this.#run(input));
   }
 
   /** The gossip channel to register with the mesh. Pass the resulting sender to `start`. */
@@ -168,8 +172,12 @@ export class IpamRunner {
    * @param snapshot The result of `store.load`.
    * @param preClaims Addresses that are already in use on this host.
    */
-  start(snapshot: IpamSnapshot | null, preClaims: readonly PreClaim[], sender: GossipSender): void {
-    const { machine, store, clock, readClocks } = this.#modules;
+  start(
+    snapshot: IpamSnapshot | null,
+    preClaims: readonly ExistingAllocation[],
+    sender: GossipSender,
+  ): void {
+    const { machine, store, clock, readClocks } = this.#deps;
     this.#sender = sender;
     this.#clocks = readClocks();
     const outcome = machine.start(snapshot, preClaims, clock.nowMs());
@@ -182,15 +190,18 @@ export class IpamRunner {
    * Allocates an address from the subnet, and returns it with the subnet's prefix length.
    * @throws {RequestError} If the request fails or is cancelled.
    */
-  async allocate(spec: AddressWish, options: RequestOptions = {}): Promise<Granted> {
-    const subnet = spec.subnet && toIpv4Cidr(this.#twins.expectIpv4Of(spec.subnet));
+  async allocate(
+    spec: AddressAllocationRequest,
+    options: IpamRequestOptions = {},
+  ): Promise<GrantedAddress> {
+    const subnet = spec.subnet && toIpv4Cidr(this.#twins.requireIpv4Cidr(spec.subnet));
     const request = { ...spec, subnet };
     const granted = await this.#whileStorable(options, (given) => this.#allocate(request, given));
     const wantsIpv6 = spec.subnet !== null && isIpv6(spec.subnet.address);
-    return wantsIpv6 ? { ...granted, cidr: this.#twins.of(granted.cidr) as Cidr } : granted;
+    return wantsIpv6 ? { ...granted, cidr: this.#twins.toIpv6(granted.cidr) as Cidr } : granted;
   }
 
-  async #allocate(request: AllocateRequest, options: RequestOptions): Promise<Granted> {
+  async #allocate(request: AllocateRequest, options: IpamRequestOptions): Promise<GrantedAddress> {
     for (;;) {
       const start = (nowMs: number): RequestId => this.#machine.allocate(request, nowMs);
       const answer = await this.#request(start, options);
@@ -201,11 +212,11 @@ export class IpamRunner {
       const probing = fresh ? this.#probe(request.ident, cidr) : this.#probing.get(cidr.address);
       if (probing !== undefined && !(await probing)) continue;
       if (fresh && this.#isOutdated(answer)) {
-        this.giveBack(request.ident, cidr);
+        this.rollBack(request.ident, cidr);
         continue;
       }
       // Release the new address if the client has disconnected in the meantime.
-      if (fresh && options.signal?.aborted === true) this.giveBack(request.ident, cidr);
+      if (fresh && options.signal?.aborted === true) this.rollBack(request.ident, cidr);
       return { cidr, fresh };
     }
   }
@@ -213,22 +224,22 @@ export class IpamRunner {
   /**
    * Records that another device answered a probe for an address that has already been allocated.
    */
-  noteStranger({ address, mac }: { readonly address: Ip; readonly mac: Mac }): void {
+  recordUnmanaged({ address, mac }: { readonly address: Ip; readonly mac: Mac }): void {
     if (this.holderOf(address) === null || this.#probing.has(address)) return;
     const stranger = { address: toIpv4(address), mac };
-    this.#run((nowMs) => this.#machine.noteStranger(stranger, nowMs));
+    this.#run((nowMs) => this.#machine.recordUnmanaged(stranger, nowMs));
   }
 
   /**
    * Probes all known unmanaged addresses again, and forgets those that no longer answer.
    * @param usersOf Returns the MAC addresses that answer for an address.
    */
-  async lookForStrangers(usersOf: (address: Ip) => Promise<readonly Mac[]>): Promise<void> {
-    for (const stranger of this.#machine.strangers()) {
-      const isThere = (await usersOf(formatIpv4(stranger.address))).includes(stranger.mac);
+  async reprobeUnmanaged(findAllOwners: (address: Ip) => Promise<readonly Mac[]>): Promise<void> {
+    for (const stranger of this.#machine.unmanagedAddresses()) {
+      const isThere = (await findAllOwners(formatIpv4(stranger.address))).includes(stranger.mac);
       this.#run((nowMs) => {
-        if (isThere) this.#machine.noteStranger(stranger, nowMs);
-        else this.#machine.forgetStranger(stranger.address, nowMs);
+        if (isThere) this.#machine.recordUnmanaged(stranger, nowMs);
+        else this.#machine.forgetUnmanaged(stranger.address, nowMs);
       });
     }
   }
@@ -238,18 +249,20 @@ export class IpamRunner {
    * Returns undefined if probing is disabled.
    */
   #probe(ident: string, cidr: Cidr): Promise<boolean> | undefined {
-    const { prober } = this.#modules;
+    const { prober } = this.#deps;
     if (prober === undefined) return undefined;
     const address = toIpv4(cidr.address);
     const next = (count: number): readonly Ip[] =>
       this.#machine.nextFree(address, count).map(formatIpv4);
     const ask = async (): Promise<boolean> => {
-      const mac = await prober.whoUses(cidr.address, next);
+      const mac = await prober.findOwner(cidr.address, next);
       this.#probing.delete(cidr.address);
       if (mac === null) return true;
-      const isAccepted = this.#run((nowMs) => this.#machine.noteStranger({ address, mac }, nowMs));
+      const isAccepted = this.#run((nowMs) =>
+        this.#machine.recordUnmanaged({ address, mac }, nowMs),
+      );
       if (isAccepted !== true) return true;
-      this.giveBack(ident, cidr);
+      this.rollBack(ident, cidr);
       return false;
     };
     const probing = ask();
@@ -265,22 +278,22 @@ export class IpamRunner {
    */
   async claim(
     spec: AddressClaim,
-    options: RequestOptions & { readonly isUnused?: boolean } = {},
+    options: IpamRequestOptions & { readonly isUnused?: boolean } = {},
   ): Promise<boolean> {
-    const request = { ...spec, cidr: this.#twins.expectIpv4Of(spec.cidr) };
+    const request = { ...spec, cidr: this.#twins.requireIpv4Cidr(spec.cidr) };
     expectHostAddress(request.cidr);
     const fresh = await this.#whileStorable(options, (given) => this.#claim(request, given));
     if (!fresh || options.isUnused !== true) return fresh;
     try {
-      await this.#modules.prober?.expectUnused(request.cidr);
+      await this.#deps.prober?.expectUnused(request.cidr);
     } catch (error) {
-      this.giveBack(request.ident, request.cidr);
+      this.rollBack(request.ident, request.cidr);
       throw error;
     }
     return fresh;
   }
 
-  async #claim(request: AddressClaim, options: RequestOptions): Promise<boolean> {
+  async #claim(request: AddressClaim, options: IpamRequestOptions): Promise<boolean> {
     const claim = { ...request, cidr: toIpv4Cidr(request.cidr) };
     for (;;) {
       const start = (nowMs: number): RequestId => this.#machine.claim(claim, nowMs);
@@ -290,7 +303,7 @@ export class IpamRunner {
       if (!result.fresh) return false;
       const isOutdated = this.#isOutdated(answer);
       if (isOutdated || options.signal?.aborted === true) {
-        this.giveBack(request.ident, request.cidr);
+        this.rollBack(request.ident, request.cidr);
       }
       if (!isOutdated) return true;
     }
@@ -306,7 +319,7 @@ export class IpamRunner {
    * Resolves once the allocation range has been divided among peers.
    * @throws {RequestError} If the request is cancelled.
    */
-  async prime(options: RequestOptions = {}): Promise<void> {
+  async prime(options: IpamRequestOptions = {}): Promise<void> {
     await this.#request((nowMs) => this.#machine.prime(nowMs), options);
   }
 
@@ -314,7 +327,7 @@ export class IpamRunner {
    * Takes over a dead peer's ranges, and returns the number of addresses gained.
    * @throws {RequestError} `ipam-take-over-refused` if a safety check fails or a peer objects.
    */
-  async takeOver(peer: string, options: RemovalOptions): Promise<number> {
+  async takeOver(peer: string, options: PeerRemovalOptions): Promise<number> {
     const start = (nowMs: number): RequestId => this.#machine.takeOver(peer, options, nowMs);
     const { result } = await this.#request(start, {});
     assert(result.status === 'granted' && result.request === 'take-over');
@@ -326,7 +339,7 @@ export class IpamRunner {
    * @throws {RequestError} `ipam-not-found` if the identifier does not have the address.
    */
   async free(ident: string, address: Ip): Promise<void> {
-    const ipv4 = this.#twins.ipv4Of(address) ?? address;
+    const ipv4 = this.#twins.toIpv4(address) ?? address;
     this.#run((nowMs) => this.#machine.free(ident, toIpv4(ipv4), nowMs));
     await this.flush();
   }
@@ -350,9 +363,9 @@ export class IpamRunner {
   }
 
   /** Rolls back a new allocation. Does nothing if the address has already been released. */
-  giveBack(ident: string, cidr: Cidr): void {
+  rollBack(ident: string, cidr: Cidr): void {
     const held = this.holderOf(cidr.address);
-    const { address } = this.#twins.expectIpv4Of(cidr);
+    const { address } = this.#twins.requireIpv4Cidr(cidr);
     try {
       this.#run((nowMs) => this.#machine.free(held ?? ident, toIpv4(address), nowMs));
     } catch (error) {
@@ -362,17 +375,17 @@ export class IpamRunner {
 
   /** Returns the identifier that an address is allocated to, or null if it is not allocated. */
   holderOf(address: Ip): string | null {
-    const ipv4 = this.#twins.ipv4Of(address);
+    const ipv4 = this.#twins.toIpv4(address);
     return ipv4 && this.#machine.holderOf(toIpv4(ipv4));
   }
 
   /** Returns the identifier's IPv4 addresses within the subnet. */
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
-    const ipv4 = subnet && toIpv4Cidr(this.#twins.expectIpv4Of(subnet));
+    const ipv4 = subnet && toIpv4Cidr(this.#twins.requireIpv4Cidr(subnet));
     return this.#machine.lookup(ident, ipv4).map(toCidr);
   }
 
-  list(): readonly HeldAddresses[] {
+  list(): readonly AllocatedAddresses[] {
     return this.#machine.list().map((owned) => ({ ...owned, cidrs: owned.cidrs.map(toCidr) }));
   }
 
@@ -385,8 +398,8 @@ export class IpamRunner {
   }
 
   /** Cancels the pending requests of a workload that has exited. */
-  cancelOf(ident: string): void {
-    this.#run((nowMs) => this.#machine.cancelOf(ident, nowMs));
+  cancelRequestsFor(ident: string): void {
+    this.#run((nowMs) => this.#machine.cancelRequestsFor(ident, nowMs));
   }
 
   /** Releases the addresses of a watched workload that has been removed permanently. */
@@ -405,7 +418,7 @@ export class IpamRunner {
   }
 
   status(): IpamStatus {
-    return this.#machine.status(this.#modules.clock.nowMs());
+    return this.#machine.status(this.#deps.clock.nowMs());
   }
 
   counters(): Readonly<Record<string, number>> {
@@ -418,9 +431,9 @@ export class IpamRunner {
 
   /** Returns the findings for `weave ipam check`, including any disk write error. */
   explain(): readonly IpamFinding[] {
-    const findings = this.#machine.explain(this.#modules.clock.nowMs());
+    const findings = this.#machine.explain(this.#deps.clock.nowMs());
     if (this.#fault === null) return findings;
-    return [{ code: null, text: storeSentence(this.#fault), subject: '' }, ...findings];
+    return [{ code: null, text: formatIpamStoreError(this.#fault), subject: '' }, ...findings];
   }
 
   /** Resolves when all changes so far are on disk. */
@@ -440,8 +453,8 @@ export class IpamRunner {
     await this.#saving;
   }
 
-  get #machine(): IpamMachine {
-    return this.#modules.machine;
+  get #machine(): IpamStateMachine {
+    return this.#deps.machine;
   }
 
   /**
@@ -450,8 +463,8 @@ export class IpamRunner {
    * obtains later is released.
    */
   #whileStorable<T>(
-    { signal }: RequestOptions,
-    work: (options: RequestOptions) => Promise<T>,
+    { signal }: IpamRequestOptions,
+    work: (options: IpamRequestOptions) => Promise<T>,
   ): Promise<T> {
     const cancel = new AbortController();
     const signals = signal === undefined ? [cancel.signal] : [cancel.signal, signal];
@@ -475,7 +488,10 @@ export class IpamRunner {
     return standstills !== this.#stallCount;
   }
 
-  async #request(start: (nowMs: number) => RequestId, options: RequestOptions): Promise<Answer> {
+  async #request(
+    start: (nowMs: number) => RequestId,
+    options: IpamRequestOptions,
+  ): Promise<Answer> {
     const { signal } = options;
     const answer = await new Promise<Answer>((resolve) => {
       let id: RequestId = 0;
@@ -499,7 +515,7 @@ export class IpamRunner {
   #run<T>(input: (nowMs: number) => T): T | undefined {
     if (this.#stopped) return undefined;
     try {
-      const nowMs = this.#modules.clock.nowMs();
+      const nowMs = this.#deps.clock.nowMs();
       this.#checkForStall(nowMs);
       return input(nowMs);
     } finally {
@@ -513,17 +529,17 @@ export class IpamRunner {
    * long gap is abnormal.
    */
   #checkForStall(nowMs: number): void {
-    const clocks = this.#modules.readClocks();
-    const standstill = judgeStandstill(this.#clocks, clocks);
+    const clocks = this.#deps.readClocks();
+    const standstill = detectStall(this.#clocks, clocks);
     this.#clocks = clocks;
     if (standstill === 'none') return;
     this.#stallCount++;
-    this.#modules.machine.handleStandstill(nowMs, standstill === 'certain');
+    this.#deps.machine.handleStall(nowMs, standstill === 'certain');
   }
 
   #pump(): void {
     for (let action = this.#machine.pollAction(); action !== null; ) {
-      if (action.type === 'persist') this.#unsaved = joinChanges(this.#unsaved, action.change);
+      if (action.type === 'persist') this.#unsaved = mergeIpamChanges(this.#unsaved, action.change);
       else this.#held.push({ action, standstills: this.#stallCount });
       if (action.type === 'arrived') this.#isArrivalPending = action.strays.length > 0;
       action = this.#machine.pollAction();
@@ -563,7 +579,7 @@ export class IpamRunner {
    * succeeded.
    */
   async #saveOne(change: IpamChange): Promise<boolean> {
-    const { store, log } = this.#modules;
+    const { store, log } = this.#deps;
     for (let waitMs = FIRST_RETRY_MS; ; waitMs = Math.min(waitMs * 2, MAX_RETRY_MS)) {
       try {
         await store.save(change);
@@ -597,7 +613,7 @@ export class IpamRunner {
   }
 
   #perform({ action, standstills }: HeldAction): void {
-    const { log } = this.#modules;
+    const { log } = this.#deps;
     switch (action.type) {
       case 'unicast':
         this.#sender?.unicast(action.destination, action.payload);
@@ -626,7 +642,7 @@ export class IpamRunner {
     this.#timer = null;
     const next = this.#machine.nextTimeout();
     if (next === null || this.#stopped) return;
-    const sleepMs = Math.min(Math.max(0, next.atMs - this.#modules.clock.nowMs()), MAX_SLEEP_MS);
+    const sleepMs = Math.min(Math.max(0, next.atMs - this.#deps.clock.nowMs()), MAX_SLEEP_MS);
     this.#timer = setTimeout(
       () => this.#run((nowMs) => this.#machine.handleTimeout(nowMs)),
       Math.ceil(sleepMs),
@@ -649,12 +665,12 @@ interface Answer {
 }
 
 /** An allocated address. `fresh` is false if the identifier already had it. */
-export interface Granted {
+export interface GrantedAddress {
   readonly cidr: Cidr;
   readonly fresh: boolean;
 }
 
-export const storeSentence = (fault: string): string =>
+export const formatIpamStoreError = (fault: string): string =>
   `cannot save address data (${fault}), so allocation is paused; ${suggestSaveFix(fault)}`;
 const formatRejection = (fault: string): string =>
   `cannot allocate an address because saving it to disk failed (${fault}); ${suggestSaveFix(fault)}`;

@@ -20,7 +20,7 @@ const holders = gob.map(gob.string, holder);
 const targets = gob.slice(gob.string);
 
 /** The addresses that Weave Net 2 allocated to one identifier. */
-export interface OriginalHolder {
+export interface LegacyAllocation {
   readonly ident: string;
   /** Whether the owner is a Docker container, whose addresses are released when it exits. */
   readonly isContainer: boolean;
@@ -47,7 +47,7 @@ export function decodeStoredRing(bytes: Uint8Array): RingState & { readonly peer
  * Decodes the value of the `ownedAddresses` key.
  * @throws {DecodeError} If the value is malformed, or `ipam-prefix` if a prefix length is invalid.
  */
-export function decodeHolders(bytes: Uint8Array): readonly OriginalHolder[] {
+export function decodeLegacyAllocations(bytes: Uint8Array): readonly LegacyAllocation[] {
   const value = new GobDecoder(bytes).next(holders);
   checkCount(value.size, MAX_HOLDERS, 'address owners');
   return [...value].map(([ident, { IsContainer, Cidrs }]) => ({
@@ -66,7 +66,7 @@ export function decodeHolders(bytes: Uint8Array): readonly OriginalHolder[] {
  * Decodes the value of the `directPeers` key: the connection targets as the user entered them.
  * @throws {DecodeError} If the value is malformed.
  */
-export function decodeTargets(bytes: Uint8Array): readonly string[] {
+export function decodeLegacyTargets(bytes: Uint8Array): readonly string[] {
   const value = new GobDecoder(bytes).next(targets);
   checkCount(value.length, MAX_TARGETS, 'targets');
   return value;
@@ -77,10 +77,10 @@ export function decodeTargets(bytes: Uint8Array): readonly string[] {
  * snapshot has no vote, because Weave Net 2 does not persist its Paxos state.
  * @param uid A new, non-zero voter UID.
  */
-export function toSnapshot(
+export function legacyStateToSnapshot(
   localPeer: PeerName,
   ring: RingState,
-  owned: readonly OriginalHolder[],
+  owned: readonly LegacyAllocation[],
   uid: bigint,
 ): IpamSnapshot | null {
   if (ring.entries.length === 0) return null;

@@ -15,9 +15,9 @@ import { GobDecoder, GobEncoder, gob, type ValueOf } from '../../core/gob/index.
 import type { Ipv4 } from '../../core/ipv4.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
-import { clip } from '../../core/text.js';
+import { truncateText } from '../../core/text.js';
 import type { RingEntry, RingState } from '../interfaces.js';
-import { MAX_VOTERS, type NodeEntry, type ProposalId } from '../ring/paxos.js';
+import { MAX_VOTERS, type PaxosNodeEntry, type ProposalId } from '../ring/paxos.js';
 import { ADDRESS_LIMIT, type AddressRange } from '../space/range.js';
 
 /**
@@ -114,11 +114,11 @@ const fullState = gob.struct('gossipState', {
 
 /** Message types of the takeover protocol. See take-over-ranges.ts. */
 const BALLOT_STEPS = ['ask', 'ask-if-gone', 'agree', 'refuse'] as const;
-export type BallotStep = (typeof BALLOT_STEPS)[number];
+export type TakeoverStep = (typeof BALLOT_STEPS)[number];
 
 /** A message of the takeover protocol. It is carried in a ring update unicast. */
-export interface Ballot {
-  readonly step: BallotStep;
+export interface TakeoverMessage {
+  readonly step: TakeoverStep;
   /** The peer whose ranges are being taken over. */
   readonly target: PeerName;
   /** Random ID of the takeover attempt, echoed in replies. */
@@ -128,7 +128,7 @@ export interface Ballot {
 }
 
 /** A peer's statement of the ranges that it owns. */
-export interface Word {
+export interface RangeClaim {
   /** UID of the peer's current router process. See `IpamMeshView.uidOf`. */
   readonly uid: bigint;
   /** Version of the claim, incremented on every change until the router restarts. */
@@ -138,34 +138,34 @@ export interface Word {
   readonly owns: readonly AddressRange[];
 }
 
-export interface SignedWord extends Word {
+export interface SignedRangeClaim extends RangeClaim {
   /** The peer's signature (see signatures.ts). Empty if the network has no keys. */
   readonly signature: Uint8Array;
 }
 
 /** The gossip fields that only v3 peers send. */
-export interface HealingState {
+export interface V3GossipFields {
   /**
    * Known v3 peers, including the sender. These peers support handshakes and automatic conflict
    * resolution.
    */
-  readonly healers: ReadonlySet<PeerName>;
+  readonly v3Peers: ReadonlySet<PeerName>;
   /** The shortest automatic takeover delay known to the sender, or null if there is none. */
   readonly reclaimAfterMs: number | null;
-  readonly ballot: Ballot | null;
+  readonly ballot: TakeoverMessage | null;
   /** The range claim of the peer that wrote the ring, or null if the message has none. */
-  readonly word: SignedWord | null;
+  readonly claim: SignedRangeClaim | null;
 }
 
-export interface GossipState {
+export interface IpamGossipState {
   /** The sender's Unix time in seconds. Receivers ignore it. */
   readonly nowSeconds: bigint;
   readonly nicknames: ReadonlyMap<PeerName, string>;
   /** The sender's Paxos state, or null if it is an observer or already has a ring. */
-  readonly paxos: readonly NodeEntry[] | null;
+  readonly paxos: readonly PaxosNodeEntry[] | null;
   readonly ring: (RingState & { readonly peer: PeerName }) | null;
   /** The v3 fields, or null if the sender is a legacy peer. */
-  readonly healing: HealingState | null;
+  readonly v3: V3GossipFields | null;
 }
 
 /** An address and the identifier of the workload that uses it. */
@@ -178,7 +178,7 @@ export interface NamedAddress {
  * A handshake message, in which a peer reports the addresses that it owns and uses. See
  * range-handshake.ts.
  */
-export interface Handshake {
+export interface RangeHandshakeMessage {
   /**
    * The sender's non-zero epoch. It changes whenever the sender's ranges must be confirmed again.
    */
@@ -189,7 +189,7 @@ export interface Handshake {
   readonly number: bigint;
   /** Sequence number of the last message that the sender received from this peer. */
   readonly answers: bigint;
-  readonly word: Word;
+  readonly claim: RangeClaim;
   readonly universe: AddressRange;
   /** How willing the sender is to give up its ring. See choose-ring.ts. */
   readonly readiness: number;
@@ -198,7 +198,7 @@ export interface Handshake {
    * Whether the sender wants a reply, because its epoch is unconfirmed or it needs a current range
    * claim.
    */
-  readonly wantsWord: boolean;
+  readonly wantsClaim: boolean;
   /** Addresses in use on the sender that the receiver cannot infer from the range claim. */
   readonly uses: readonly AddressRange[];
   /** Addresses outside the allocation range that the sender is about to use. */
@@ -214,16 +214,16 @@ export interface Handshake {
 }
 
 export type IpamUnicast =
-  | { readonly type: 'handshake'; readonly handshake: Handshake }
+  | { readonly type: 'handshake'; readonly handshake: RangeHandshakeMessage }
   | { readonly type: 'space-request'; readonly range: AddressRange }
-  | { readonly type: 'ring-update'; readonly state: GossipState }
+  | { readonly type: 'ring-update'; readonly state: IpamGossipState }
   | { readonly type: 'denied'; readonly range: AddressRange };
 
 /**
  * Byte offsets of the signature in a handshake unicast, directly after the type byte. The signature
  * is all zeros if the sender has no key.
  */
-export const SIGNATURE = { start: 1, end: 1 + SIGNATURE_BYTES } as const;
+export const HANDSHAKE_SIGNATURE_OFFSETS = { start: 1, end: 1 + SIGNATURE_BYTES } as const;
 
 const NO_SIGNATURE = new Uint8Array(0);
 
@@ -234,7 +234,7 @@ const TYPE = { spaceRequest: 0, ringUpdate: 1, denied: 2, handshake: 3 } as cons
  */
 const EXTENSION_VERSION = 2;
 
-export function encodeState(state: GossipState): Uint8Array {
+export function encodeIpamState(state: IpamGossipState): Uint8Array {
   const value = {
     Now: state.nowSeconds,
     Nicknames: state.nicknames,
@@ -242,12 +242,12 @@ export function encodeState(state: GossipState): Uint8Array {
       state.paxos?.map(({ node, claims }) => [toNode(node), toClaims(claims)] as const) ?? null,
     Ring: state.ring === null ? null : toRing(state.ring),
   };
-  const { healing } = state;
+  const { v3: healing } = state;
   if (healing === null) return new GobEncoder().encode(plainState, value).finish();
-  const { ballot: vote, reclaimAfterMs, word: own } = healing;
+  const { ballot: vote, reclaimAfterMs, claim: own } = healing;
   const full = {
     ...value,
-    Healers: new Map([...healing.healers].map((peer) => [peer as number, EXTENSION_VERSION])),
+    Healers: new Map([...healing.v3Peers].map((peer) => [peer as number, EXTENSION_VERSION])),
     ReclaimSeconds: Math.ceil((reclaimAfterMs ?? 0) / 1000),
     Ballot:
       vote === null
@@ -267,7 +267,7 @@ export function encodeState(state: GossipState): Uint8Array {
  * Decodes a gossip state. The ring's contents are validated later by `checkMergeable`.
  * @throws {DecodeError} If the state is malformed, or `ipam-state-too-large` if it exceeds a limit.
  */
-export function decodeState(bytes: Uint8Array): GossipState {
+export function decodeIpamState(bytes: Uint8Array): IpamGossipState {
   checkLength(bytes);
   const value = new GobDecoder(bytes).next(fullState);
   const limits = [
@@ -287,20 +287,20 @@ export function decodeState(bytes: Uint8Array): GossipState {
   }
   const nicknames = new Map<PeerName, string>();
   for (const [peer, nickname] of value.Nicknames) {
-    nicknames.set(peerNameFromNumber(peer), clip(nickname, MAX_NICKNAME_LENGTH));
+    nicknames.set(peerNameFromNumber(peer), truncateText(nickname, MAX_NICKNAME_LENGTH));
   }
   return {
     nowSeconds: value.Now,
     nicknames,
     paxos: value.Paxos?.map(([node, claims]) => fromNodeEntry(node, claims)) ?? null,
     ring: value.Ring === null ? null : fromRing(value.Ring),
-    healing: fromV3Fields(value),
+    v3: fromV3Fields(value),
   };
 }
 
 export function encodeUnicast(message: IpamUnicast): Uint8Array {
   if (message.type === 'ring-update') {
-    return prefixed(TYPE.ringUpdate, encodeState(message.state));
+    return prefixed(TYPE.ringUpdate, encodeIpamState(message.state));
   }
   if (message.type === 'handshake') {
     const body = encodeHandshake(message.handshake);
@@ -320,11 +320,14 @@ export function decodeUnicast(bytes: Uint8Array): IpamUnicast | null {
     case TYPE.spaceRequest:
       return { type: 'space-request', range: decodeRange(body) };
     case TYPE.ringUpdate:
-      return { type: 'ring-update', state: decodeState(body) };
+      return { type: 'ring-update', state: decodeIpamState(body) };
     case TYPE.denied:
       return { type: 'denied', range: decodeRange(body) };
     case TYPE.handshake:
-      return { type: 'handshake', handshake: decodeHandshake(bytes.subarray(SIGNATURE.end)) };
+      return {
+        type: 'handshake',
+        handshake: decodeHandshake(bytes.subarray(HANDSHAKE_SIGNATURE_OFFSETS.end)),
+      };
     default:
       return null;
   }
@@ -347,9 +350,9 @@ export function decodeRing(bytes: Uint8Array): RingState & { readonly peer: Peer
 }
 
 /** Encodes the Paxos state that a voter must persist in its snapshot. */
-export function encodeVotes(entries: readonly NodeEntry[]): Uint8Array {
-  const state = { nowSeconds: 0n, nicknames: new Map(), ring: null, healing: null };
-  return encodeState({ ...state, paxos: entries });
+export function encodeVotes(entries: readonly PaxosNodeEntry[]): Uint8Array {
+  const state = { nowSeconds: 0n, nicknames: new Map(), ring: null, v3: null };
+  return encodeIpamState({ ...state, paxos: entries });
 }
 
 function prefixed(type: number, body: Uint8Array): Uint8Array {
@@ -359,7 +362,7 @@ function prefixed(type: number, body: Uint8Array): Uint8Array {
   return out;
 }
 
-function encodeHandshake(message: Handshake): Uint8Array {
+function encodeHandshake(message: RangeHandshakeMessage): Uint8Array {
   const { gift, accepted } = message;
   return new GobEncoder()
     .encode(handshake, {
@@ -367,11 +370,11 @@ function encodeHandshake(message: Handshake): Uint8Array {
       Confirms: message.confirms,
       Number: message.number,
       Answers: message.answers,
-      Word: toWireClaim(message.word),
+      Word: toWireClaim(message.claim),
       Universe: toRange(message.universe),
       Readiness: message.readiness,
       WantsRing: message.wantsRing,
-      WantsWord: message.wantsWord,
+      WantsWord: message.wantsClaim,
       Uses: message.uses.map(toRange),
       Wanted: message.wanted.map(toRange),
       Shared: message.shared.map(({ address, ident }) => ({ Address: address, Ident: ident })),
@@ -385,7 +388,7 @@ function encodeHandshake(message: Handshake): Uint8Array {
  * Decodes a handshake.
  * @throws {DecodeError} If it is malformed, or `ipam-state-too-large` if it exceeds a limit.
  */
-function decodeHandshake(bytes: Uint8Array): Handshake {
+function decodeHandshake(bytes: Uint8Array): RangeHandshakeMessage {
   checkLength(bytes);
   const value = new GobDecoder(bytes).next(handshake);
   const { Word, Uses, Wanted, Shared } = value;
@@ -399,16 +402,16 @@ function decodeHandshake(bytes: Uint8Array): Handshake {
     confirms: value.Confirms,
     number: value.Number,
     answers: value.Answers,
-    word: fromWireClaim(Word),
+    claim: fromWireClaim(Word),
     universe: fromRange(value.Universe),
     readiness: value.Readiness,
     wantsRing: value.WantsRing,
-    wantsWord: value.WantsWord,
+    wantsClaim: value.WantsWord,
     uses: Uses.map(fromRange),
     wanted: Wanted.map(fromRange),
     shared: Shared.map(({ Address, Ident }) => ({
       address: Address as Ipv4,
-      ident: clip(Ident, MAX_IDENT_LENGTH),
+      ident: truncateText(Ident, MAX_IDENT_LENGTH),
     })),
     gift: value.Gift === null ? null : fromRange(value.Gift),
     accepted: value.Accepted === null ? null : fromRange(value.Accepted),
@@ -451,14 +454,14 @@ const toWireClaim = ({
   ring,
   owns,
   signature = NO_SIGNATURE,
-}: Word & Partial<SignedWord>): ValueOf<typeof word> => ({
+}: RangeClaim & Partial<SignedRangeClaim>): ValueOf<typeof word> => ({
   Uid: uid,
   Version: version,
   Ring: ring,
   Owns: owns.map(toRange),
   Signature: signature,
 });
-const fromWireClaim = (value: ValueOf<typeof word>): SignedWord => ({
+const fromWireClaim = (value: ValueOf<typeof word>): SignedRangeClaim => ({
   uid: value.Uid,
   version: value.Version,
   ring: value.Ring,
@@ -468,7 +471,7 @@ const fromWireClaim = (value: ValueOf<typeof word>): SignedWord => ({
 
 type WireProposal = ValueOf<typeof proposalId>;
 
-const toNode = (node: NodeEntry['node']): ValueOf<typeof nodeId> => ({
+const toNode = (node: PaxosNodeEntry['node']): ValueOf<typeof nodeId> => ({
   Name: node.name,
   UID: node.uid,
 });
@@ -476,7 +479,7 @@ const toProposal = (id: ProposalId): WireProposal => ({
   Round: id.round,
   Proposer: toNode(id.proposer),
 });
-const toClaims = (claims: NodeEntry['claims']): ValueOf<typeof nodeClaims> => ({
+const toClaims = (claims: PaxosNodeEntry['claims']): ValueOf<typeof nodeClaims> => ({
   Promise: toProposal(claims.promise),
   Accepted: toProposal(claims.accepted),
   AcceptedVal: {
@@ -500,7 +503,7 @@ function toRing(state: RingState & { readonly peer: PeerName }): ValueOf<typeof 
   };
 }
 
-const fromNode = (node: ValueOf<typeof nodeId>): NodeEntry['node'] => ({
+const fromNode = (node: ValueOf<typeof nodeId>): PaxosNodeEntry['node'] => ({
   name: peerNameFromNumber(node.Name),
   uid: node.UID,
 });
@@ -512,7 +515,7 @@ const fromProposal = (id: WireProposal): ProposalId => ({
 function fromNodeEntry(
   node: ValueOf<typeof nodeId>,
   claims: ValueOf<typeof nodeClaims>,
-): NodeEntry {
+): PaxosNodeEntry {
   return {
     node: fromNode(node),
     claims: {
@@ -542,11 +545,11 @@ function fromRing(value: ValueOf<typeof ring>): RingState & { readonly peer: Pee
   };
 }
 
-function fromV3Fields(value: ValueOf<typeof fullState>): HealingState | null {
+function fromV3Fields(value: ValueOf<typeof fullState>): V3GossipFields | null {
   if (value.Healers === null) return null;
   const step = BALLOT_STEPS[(value.Ballot?.Step ?? 0) - 1];
   return {
-    healers: new Set(
+    v3Peers: new Set(
       [...value.Healers]
         .filter(([, version]) => version >= EXTENSION_VERSION)
         .map(([peer]) => peerNameFromNumber(peer)),
@@ -559,8 +562,8 @@ function fromV3Fields(value: ValueOf<typeof fullState>): HealingState | null {
             step,
             target: peerNameFromNumber(value.Ballot.Target),
             round: value.Ballot.Round,
-            reason: clip(value.Ballot.Reason, MAX_REASON_LENGTH),
+            reason: truncateText(value.Ballot.Reason, MAX_REASON_LENGTH),
           },
-    word: value.Word === null ? null : fromWireClaim(value.Word),
+    claim: value.Word === null ? null : fromWireClaim(value.Word),
   };
 }

@@ -9,15 +9,15 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { IpamInit } from '../interfaces.js';
-import { Consensus, MAX_VOTERS, type NodeEntry } from '../ring/paxos.js';
-import { decodeState, encodeVotes } from './codec.js';
+import { MAX_VOTERS, PaxosNode, type PaxosNodeEntry } from '../ring/paxos.js';
+import { decodeIpamState, encodeVotes } from './codec.js';
 
 export interface ElectionOptions {
   readonly localPeer: PeerName;
   readonly init: IpamInit;
 }
 
-export interface ElectionModules {
+export interface ElectionDeps {
   /** Returns the number of connection targets, from which the peer count is estimated. */
   readonly targetCount: () => number;
   /** Called when the local Paxos claims change. They must be persisted and then broadcast. */
@@ -37,11 +37,11 @@ export interface ElectionModules {
  */
 const FIRST_REPEAT_MS = 250;
 
-export class Election {
+export class InitialSplitElection {
   readonly #options: ElectionOptions;
-  readonly #modules: ElectionModules;
+  readonly #deps: ElectionDeps;
   /** The Paxos instance, or null if this peer is an observer. */
-  #consensus: Consensus | null = null;
+  #consensus: PaxosNode | null = null;
   #awaiting = false;
   /** Peers known to take part in the vote. BOUNDED by MAX_VOTERS. */
   readonly #electors = new Set<PeerName>();
@@ -50,9 +50,9 @@ export class Election {
   #over = false;
   #repeat = { atMs: Number.POSITIVE_INFINITY, pauseMs: FIRST_REPEAT_MS };
 
-  constructor(options: ElectionOptions, modules: ElectionModules) {
+  constructor(options: ElectionOptions, deps: ElectionDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -64,9 +64,9 @@ export class Election {
   begin(uid: bigint, votes: string | null): void {
     const { localPeer, init } = this.#options;
     if (init.mode === 'observer') return;
-    const stored = votes === null ? [] : (decodeState(Buffer.from(votes, 'hex')).paxos ?? []);
+    const stored = votes === null ? [] : (decodeIpamState(Buffer.from(votes, 'hex')).paxos ?? []);
     this.#electors.add(localPeer);
-    this.#consensus = new Consensus({ name: localPeer, uid });
+    this.#consensus = new PaxosNode({ name: localPeer, uid });
     this.#consensus.restore(stored);
   }
 
@@ -88,7 +88,7 @@ export class Election {
   }
 
   /** The Paxos state to gossip while there is no ring, or null if this peer is an observer. */
-  get knowledge(): readonly NodeEntry[] | null {
+  get knowledge(): readonly PaxosNodeEntry[] | null {
     return this.#consensus?.knowledge ?? null;
   }
 
@@ -106,7 +106,7 @@ export class Election {
     if (this.#over || this.#awaiting) return;
     this.#awaiting = true;
     this.#updateQuorum();
-    this.#repeat = { atMs: this.#modules.nowMs() + FIRST_REPEAT_MS, pauseMs: FIRST_REPEAT_MS };
+    this.#repeat = { atMs: this.#deps.nowMs() + FIRST_REPEAT_MS, pauseMs: FIRST_REPEAT_MS };
     this.#propose();
   }
 
@@ -119,7 +119,7 @@ export class Election {
     if (nowMs < this.nextRepeatMs) return;
     const pauseMs = this.#repeat.pauseMs * 2;
     this.#repeat = { atMs: nowMs + pauseMs, pauseMs };
-    this.#modules.onAsk();
+    this.#deps.onAsk();
   }
 
   /** Proposes again, in case the last proposal was lost or superseded. */
@@ -128,14 +128,14 @@ export class Election {
   }
 
   /** Merges Paxos state received from a peer. The sender also counts as an eligible voter. */
-  handleVotes(entries: readonly NodeEntry[], from: PeerName): void {
+  handleVotes(entries: readonly PaxosNodeEntry[], from: PeerName): void {
     if (this.#over || this.#consensus === null) return;
     for (const peer of [from, ...entries.map(({ node }) => node.name)]) {
       if (this.#electors.size < MAX_VOTERS) this.#electors.add(peer);
     }
     this.#updateQuorum();
     const { learnt, changed } = this.#consensus.merge(entries);
-    if (changed) this.#modules.onClaims();
+    if (changed) this.#deps.onClaims();
     if (learnt) this.#conclude();
   }
 
@@ -147,18 +147,18 @@ export class Election {
 
   #propose(): void {
     if (this.#consensus === null) {
-      this.#modules.onAsk();
+      this.#deps.onAsk();
       return;
     }
     this.#updateQuorum();
     this.#consensus.propose();
-    this.#modules.onClaims();
+    this.#deps.onClaims();
     this.#conclude();
   }
 
   #conclude(): void {
     const agreed = this.#consensus?.agreed() ?? null;
-    if (agreed !== null && agreed.value.length > 0) this.#modules.onAgreed(agreed.value);
+    if (agreed !== null && agreed.value.length > 0) this.#deps.onAgreed(agreed.value);
   }
 
   /**
@@ -169,12 +169,12 @@ export class Election {
     if (this.#consensus === null || !this.#awaiting) return;
     const { init } = this.#options;
     const given = init.mode === 'consensus' ? (init.peers ?? 0) : 0;
-    const expected = given > 0 ? given : 1 + this.#modules.targetCount();
+    const expected = given > 0 ? given : 1 + this.#deps.targetCount();
     const electorate = Math.max(this.#electorate, expected, this.#electors.size);
     if (electorate === this.#electorate) return;
     this.#electorate = electorate;
     const quorum = Math.floor(electorate / 2) + 1;
     this.#consensus.setQuorum(quorum);
-    if (given === 0) this.#modules.onGuess(quorum);
+    if (given === 0) this.#deps.onGuess(quorum);
   }
 }

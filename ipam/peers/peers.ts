@@ -18,14 +18,14 @@ export const MIN_RECLAIM_MS = 5 * 60_000;
  */
 const COMMON_KNOWLEDGE_MS = 2 * 60_000;
 
-export interface PeersOptions {
+export interface IpamPeerTableOptions {
   readonly localPeer: PeerName;
   readonly nickname: string;
   readonly reclaimAfterMs: number | null;
 }
 
-export class Peers {
-  readonly #options: PeersOptions;
+export class IpamPeerTable {
+  readonly #options: IpamPeerTableOptions;
   readonly #mesh: IpamMeshView;
   /** Nicknames of the peers in the topology or the ring. BOUNDED by MAX_PEERS. */
   readonly #nicknames = new Map<PeerName, string>();
@@ -54,7 +54,7 @@ export class Peers {
   /** Time at which this peer first had a ring. */
   #firstRingMs: number | null = null;
 
-  constructor(options: PeersOptions, mesh: IpamMeshView) {
+  constructor(options: IpamPeerTableOptions, mesh: IpamMeshView) {
     this.#options = options;
     this.#mesh = mesh;
     this.#known = new Set([options.localPeer]);
@@ -67,7 +67,7 @@ export class Peers {
     return this.#nicknames;
   }
 
-  get healers(): ReadonlySet<PeerName> {
+  get v3Peers(): ReadonlySet<PeerName> {
     return this.#v3Peers;
   }
 
@@ -93,8 +93,8 @@ export class Peers {
     return this.#mesh.isCloned();
   }
 
-  isExcused(peer: PeerName): boolean {
-    return !this.#known.has(peer) && this.#mesh.isExcused(peer);
+  isAbsenceExpected(peer: PeerName): boolean {
+    return !this.#known.has(peer) && this.#mesh.isAbsenceExpected(peer);
   }
 
   /** Returns how long an owner has been absent from the topology, or 0 if it is present. */
@@ -155,7 +155,7 @@ export class Peers {
    * Records a gossiped list of v3 peers. Returns whether any of them were new.
    * @param speaker The peer that sent the list, or null if it is unknown.
    */
-  learnHealers(healers: ReadonlySet<PeerName>, speaker: PeerName | null): boolean {
+  learnV3Peers(healers: ReadonlySet<PeerName>, speaker: PeerName | null): boolean {
     const before = this.#v3Peers.size;
     if (speaker !== null && healers.has(speaker)) this.#restarted.delete(speaker);
     for (const peer of healers) {
@@ -165,13 +165,13 @@ export class Peers {
   }
 
   /** Returns whether the peer is currently known to understand v3 IPAM messages. */
-  isHealer(peer: PeerName): boolean {
+  isV3Peer(peer: PeerName): boolean {
     this.#checkForRestart(peer);
     return this.#v3Peers.has(peer);
   }
 
   /** Marks a peer as a legacy peer after it has sent a message in the legacy format. */
-  forgetHealer(peer: PeerName): void {
+  markLegacy(peer: PeerName): void {
     if (peer !== this.#options.localPeer) this.#v3Peers.delete(peer);
   }
 

@@ -11,26 +11,26 @@
  * A new epoch begins whenever ownership may have changed without the owner's knowledge: after a
  * start, a stall, a ring replacement, a conflict or a takeover.
  *
- * If peers have created several rings independently, partner-claims.ts chooses the one to keep, and
+ * If peers have created several rings independently, range-claims.ts chooses the one to keep, and
  * the other peers request and adopt it.
  *
  * Legacy peers do not support the handshake. Any gossip state from a legacy peer counts as its
  * confirmation.
  *
- * This file decides when to send, reply and wait. partner-claims.ts evaluates the replies, and
+ * This file decides when to send, reply and wait. range-claims.ts evaluates the replies, and
  * shared-addresses.ts tracks addresses that are in use on several peers.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { type AddressRange, isSameRange } from '../space/range.js';
-import { type Handshake, MAX_HANDSHAKE_ENTRIES, type Word } from './codec.js';
+import { MAX_HANDSHAKE_ENTRIES, type RangeClaim, type RangeHandshakeMessage } from './codec.js';
 import {
-  type Partner,
-  Partners,
-  type PartnersModules,
-  STRANGER_PATIENCE_MS,
-} from './partner-claims.js';
-import { SharedAddresses, type SharedAddressesModules } from './shared-addresses.js';
+  FIRST_MESSAGE_TIMEOUT_MS,
+  type HandshakePeer,
+  PeerRangeClaims,
+  type PeerRangeClaimsDeps,
+} from './range-claims.js';
+import { SharedAddresses, type SharedAddressesDeps } from './shared-addresses.js';
 
 /**
  * How long to wait for a v3 peer's confirmation. A dead peer leaves the topology well before this
@@ -51,11 +51,11 @@ const QUIET_MS = 10_000;
  */
 const REFRESH_MS = 10_000;
 
-export interface RangeHandshakesModules extends PartnersModules, SharedAddressesModules {
+export interface RangeHandshakesDeps extends PeerRangeClaimsDeps, SharedAddressesDeps {
   readonly random: Random;
   /** Returns the owner of an address according to the local ring. */
   readonly ownerOf: (address: number) => PeerName;
-  readonly send: (to: PeerName, handshake: Handshake) => void;
+  readonly send: (to: PeerName, handshake: RangeHandshakeMessage) => void;
   /** Prompts a peer of unknown version to send its state. */
   readonly ping: (to: PeerName) => void;
   readonly sendRing: (to: PeerName) => void;
@@ -68,17 +68,17 @@ export interface RangeHandshakesModules extends PartnersModules, SharedAddresses
 }
 
 /** The handshake fields that depend on what the peer has reported. */
-type Reply = Pick<Handshake, 'confirms' | 'wantsRing' | 'shared'>;
+type Reply = Pick<RangeHandshakeMessage, 'confirms' | 'wantsRing' | 'shared'>;
 
 export class RangeHandshakes {
-  readonly #modules: RangeHandshakesModules;
+  readonly #deps: RangeHandshakesDeps;
   readonly #localPeer: PeerName;
   /**
    * Whether handshakes are enabled. If not, the allocator behaves like Weave Net 2 and needs no
    * confirmations.
    */
   readonly isOn: boolean;
-  readonly partners: Partners;
+  readonly claims: PeerRangeClaims;
   readonly shared: SharedAddresses;
   /** Peers whose confirmation is outstanding. BOUNDED by the size of the peer table. */
   readonly #awaited = new Set<PeerName>();
@@ -95,15 +95,13 @@ export class RangeHandshakes {
   #renewal = { atMs: Number.NEGATIVE_INFINITY, pauseMs: 0, isDue: false };
   #ringAskedMs = Number.NEGATIVE_INFINITY;
 
-  constructor(localPeer: PeerName, isOn: boolean, modules: RangeHandshakesModules) {
+  constructor(localPeer: PeerName, isOn: boolean, deps: RangeHandshakesDeps) {
     this.#localPeer = localPeer;
     this.isOn = isOn;
-    this.#modules = modules;
-    this.#epoch = newEpoch(modules.random);
-    this.partners = new Partners(localPeer, modules);
-    this.shared = new SharedAddresses(localPeer, this.partners, modules, (nowMs) =>
-      this.#askAll(nowMs),
-    );
+    this.#deps = deps;
+    this.#epoch = newEpoch(deps.random);
+    this.claims = new PeerRangeClaims(localPeer, deps);
+    this.shared = new SharedAddresses(localPeer, this.claims, deps, (nowMs) => this.#askAll(nowMs));
   }
 
   /** Connected peers that have not confirmed the local ranges. */
@@ -112,7 +110,7 @@ export class RangeHandshakes {
   }
 
   hasConfirmed(peer: PeerName): boolean {
-    return this.partners.get(peer)?.confirmed ?? false;
+    return this.claims.get(peer)?.confirmed ?? false;
   }
 
   // Inputs: topology changes, ring changes, messages and timers.
@@ -121,11 +119,11 @@ export class RangeHandshakes {
    * Starts handshakes with new peers and forgets departed ones. `known` is the set of peers now in
    * the topology.
    */
-  meet(known: ReadonlySet<PeerName>, nowMs: number): void {
+  updateTopology(known: ReadonlySet<PeerName>, nowMs: number): void {
     if (!this.isOn) return;
-    const { partners } = this;
+    const { claims: partners } = this;
     const before = partners.known;
-    partners.follow(known, nowMs);
+    partners.updateTopology(known, nowMs);
     for (const [peer, { heardMs }] of partners.all) {
       if (known.has(peer) || nowMs - heardMs < EARLY_MS) continue;
       partners.forget(peer);
@@ -146,7 +144,7 @@ export class RangeHandshakes {
   /** Starts a new epoch and asks all peers to confirm the local ranges again. */
   renew(nowMs: number): void {
     if (!this.isOn) return;
-    for (const [peer, partner] of this.partners.all) {
+    for (const [peer, partner] of this.claims.all) {
       partner.sinceMs = nowMs;
       partner.confirmed = false;
       partner.vote = null;
@@ -165,8 +163,8 @@ export class RangeHandshakes {
       pauseMs: isQuiet ? FIRST_PAUSE_MS : Math.min(2 * pauseMs, MAX_PAUSE_MS),
       isDue: false,
     };
-    this.#epoch = newEpoch(this.#modules.random);
-    for (const [peer, partner] of this.partners.all) {
+    this.#epoch = newEpoch(this.#deps.random);
+    for (const [peer, partner] of this.claims.all) {
       partner.asked = null;
       this.#resetBackoff(partner);
       this.#send(peer, partner, nowMs);
@@ -178,8 +176,8 @@ export class RangeHandshakes {
    * conflict.
    */
   retry(nowMs: number): void {
-    const { partners } = this;
-    const { ring } = this.#modules.word();
+    const { claims: partners } = this;
+    const { ring } = this.#deps.word();
     for (const [peer, partner] of partners.all) {
       const isOther = partner.ring !== null && partner.ring !== 0n && partner.ring !== ring;
       if (isOther && !partners.isConsistent(partner)) this.#await(peer, partner, nowMs);
@@ -193,10 +191,10 @@ export class RangeHandshakes {
    * Handles a handshake message. Returns false if it is from a previous router process or exceeds a
    * storage limit.
    */
-  handle(from: PeerName, message: Handshake, nowMs: number): boolean {
+  handle(from: PeerName, message: RangeHandshakeMessage, nowMs: number): boolean {
     if (from === this.#localPeer || !this.isOn) return true;
-    const { partners } = this;
-    const { word, uses, wanted, shared } = message;
+    const { claims: partners } = this;
+    const { claim: word, uses, wanted, shared } = message;
     const ringWas = partners.get(from)?.ring ?? null;
     const partner = this.#senderState(from, word, nowMs);
     if (partner === null) return false;
@@ -210,7 +208,7 @@ export class RangeHandshakes {
       return true;
     }
     const others = uses.length + wanted.length + shared.length;
-    if (!partners.learnWord(partner, word, others)) return false;
+    if (!partners.storeClaim(partner, word, others)) return false;
     if (message.epoch !== partner.epoch) this.#resetBackoff(partner);
     partner.epoch = message.epoch;
     partner.received = message.number;
@@ -219,8 +217,8 @@ export class RangeHandshakes {
     else if (partner.asked !== null && answers >= partner.asked) partner.vote = false;
     partners.learnUse(partner, message);
     partner.isSilent = false;
-    if (!isSameRange(message.universe, this.#modules.word().universe)) {
-      this.#modules.onOtherRange(from, message.universe);
+    if (!isSameRange(message.universe, this.#deps.word().universe)) {
+      this.#deps.onOtherRange(from, message.universe);
     }
     this.#recordTransfer(from, partner, message);
     const isConfirmed =
@@ -230,12 +228,12 @@ export class RangeHandshakes {
     if (isConfirmed) this.#awaited.delete(from);
     else this.#await(from, partner, nowMs);
     // Send our ring if the peer asked for it, or if the copies differ and the peer's may be stale.
-    if (message.wantsRing || !partners.agrees(from, partner)) this.#modules.sendRing(from);
-    const isDue = message.wantsWord || !isConfirmed || this.#hasNewDuplicates(from, partner);
-    if (message.wantsWord && wanted.length > 0) this.#send(from, partner, nowMs);
+    if (message.wantsRing || !partners.agrees(from, partner)) this.#deps.sendRing(from);
+    const isDue = message.wantsClaim || !isConfirmed || this.#hasNewDuplicates(from, partner);
+    if (message.wantsClaim && wanted.length > 0) this.#send(from, partner, nowMs);
     else if (isDue) this.#sendIfChanged(from, partner, nowMs);
     if (ringWas !== word.ring) this.#askForRing(nowMs);
-    this.#modules.onNews();
+    this.#deps.onNews();
     return true;
   }
 
@@ -244,19 +242,19 @@ export class RangeHandshakes {
    * for other rings are only accepted in handshakes, which also carry the peer's readiness to give
    * its ring up.
    */
-  isNews(from: PeerName, word: Word): boolean {
-    const { partners } = this;
+  isNewClaim(from: PeerName, word: RangeClaim): boolean {
+    const { claims: partners } = this;
     if (!this.isOn || from === this.#localPeer) return false;
-    if (word.ring !== partners.ownWord.ring) return false;
+    if (word.ring !== partners.localClaim.ring) return false;
     const partner = partners.get(from);
     return partner?.uid !== word.uid || partner.version < word.version;
   }
 
   /** Stores a range claim that arrived with a peer's ring. */
-  hearWord(from: PeerName, word: Word, nowMs: number): void {
+  handleClaim(from: PeerName, word: RangeClaim, nowMs: number): void {
     const partner = this.#senderState(from, word, nowMs);
     if (partner === null || partner.version >= word.version) return;
-    this.partners.learnWord(partner, word, partner.told - partner.owns.ranges.length);
+    this.claims.storeClaim(partner, word, partner.told - partner.owns.ranges.length);
   }
 
   /**
@@ -264,25 +262,25 @@ export class RangeHandshakes {
    * restarted.
    */
   handlePing(from: PeerName, nowMs: number): void {
-    const partner = this.partners.get(from);
-    if (partner !== undefined && this.#modules.isHealer(from))
+    const partner = this.claims.get(from);
+    if (partner !== undefined && this.#deps.isV3Peer(from))
       this.#sendIfChanged(from, partner, nowMs);
   }
 
   /** Handles a gossip state that the peer itself wrote. `ring` is 0 if the peer has no ring. */
-  hearState(from: PeerName, ring: bigint, universe: AddressRange | null, nowMs: number): void {
+  handleState(from: PeerName, ring: bigint, universe: AddressRange | null, nowMs: number): void {
     if (from === this.#localPeer || !this.isOn) return;
-    const partner = this.partners.get(from) ?? this.#add(from, nowMs);
+    const partner = this.claims.get(from) ?? this.#add(from, nowMs);
     partner.heardMs = nowMs;
-    if (this.#modules.isHealer(from) || this.#modules.isMember(from)) {
+    if (this.#deps.isV3Peer(from) || this.#deps.isMember(from)) {
       // The peer is now known to be a v3 peer, so start the handshake.
       if (partner.epoch === 0n) this.#sendIfChanged(from, partner, nowMs);
       return;
     }
-    this.partners.learnOriginal(from, ring, universe);
+    this.claims.storeLegacyState(from, ring, universe);
     partner.confirmed = true;
     this.#awaited.delete(from);
-    this.#modules.onNews();
+    this.#deps.onNews();
   }
 
   handleTimeout(nowMs: number): void {
@@ -290,20 +288,20 @@ export class RangeHandshakes {
       this.renew(nowMs);
     }
     for (const peer of this.#awaited) {
-      const partner = this.partners.get(peer) as Partner;
+      const partner = this.claims.get(peer) as HandshakePeer;
       if (this.#hasTimedOut(peer, partner, nowMs)) {
         partner.isSilent = partner.vote === null && this.#isAnswerable(peer);
         this.#awaited.delete(peer);
-        this.#modules.onNews();
+        this.#deps.onNews();
       } else if (nowMs >= partner.repeatAtMs) this.#send(peer, partner, nowMs);
     }
   }
 
   /** Runs every TICK_MS. Sends changed range claims and refreshes stale handshakes. */
   handleTick(nowMs: number): void {
-    const { version } = this.partners.ownWord;
-    for (const [peer, partner] of this.partners.all) {
-      if (!this.#modules.isHealer(peer)) continue;
+    const { version } = this.claims.localClaim;
+    for (const [peer, partner] of this.claims.all) {
+      if (!this.#deps.isV3Peer(peer)) continue;
       if (partner.toldVersion !== version) this.#send(peer, partner, nowMs);
       const isStale = nowMs - partner.saidMs >= REFRESH_MS;
       const matters = partner.uses.size + partner.shared.length > 0 || !partner.confirmed;
@@ -317,7 +315,7 @@ export class RangeHandshakes {
     const { isDue, atMs, pauseMs } = this.#renewal;
     let next = isDue ? atMs + pauseMs : Number.POSITIVE_INFINITY;
     for (const peer of this.#awaited) {
-      next = Math.min(next, (this.partners.get(peer) as Partner).repeatAtMs);
+      next = Math.min(next, (this.claims.get(peer) as HandshakePeer).repeatAtMs);
     }
     return next;
   }
@@ -325,20 +323,20 @@ export class RangeHandshakes {
   // Handshakes triggered by local events.
 
   /** Immediately sends the locally owned and used ranges to all peers. */
-  tellAll(nowMs: number): void {
-    for (const [peer, partner] of this.partners.all) this.#send(peer, partner, nowMs);
+  sendToAll(nowMs: number): void {
+    for (const [peer, partner] of this.claims.all) this.#send(peer, partner, nowMs);
   }
 
   /** Notifies the peers that have duplicate addresses after local addresses were released. */
-  tellSharers(nowMs: number): void {
-    for (const [peer, partner] of this.partners.all) {
+  notifyDuplicateOwners(nowMs: number): void {
+    for (const [peer, partner] of this.claims.all) {
       if (partner.shared.length > 0) this.#sendIfChanged(peer, partner, nowMs);
     }
   }
 
   /** Resends the handshake to a peer that owns addresses in use on this host. */
   remind(peer: PeerName, nowMs: number): void {
-    const partner = this.partners.get(peer);
+    const partner = this.claims.get(peer);
     if (partner !== undefined) this.#sendIfChanged(peer, partner, nowMs);
   }
 
@@ -347,10 +345,10 @@ export class RangeHandshakes {
    * range.
    */
   askOwners(nowMs: number): void {
-    for (const peer of this.#modules.owners()) {
-      const partner = this.partners.get(peer);
+    for (const peer of this.#deps.owners()) {
+      const partner = this.claims.get(peer);
       if (partner === undefined || !this.#isAnswerable(peer)) continue;
-      const isOpen = !this.partners.hasVoted(partner);
+      const isOpen = !this.claims.hasVoted(partner);
       if (isOpen && nowMs - partner.saidMs >= FIRST_PAUSE_MS)
         this.#send(peer, partner, nowMs, true);
     }
@@ -358,8 +356,8 @@ export class RangeHandshakes {
 
   #askAll(nowMs: number): ReadonlyMap<PeerName, bigint> {
     const asked = new Map<PeerName, bigint>();
-    for (const [peer, partner] of this.partners.all) {
-      if (!this.#modules.isHealer(peer)) continue;
+    for (const [peer, partner] of this.claims.all) {
+      if (!this.#deps.isV3Peer(peer)) continue;
       this.#send(peer, partner, nowMs, true);
       asked.set(peer, partner.sent);
     }
@@ -368,11 +366,11 @@ export class RangeHandshakes {
 
   /** Requests the preferred ring from a peer that has it, unless it is already the local ring. */
   #askForRing(nowMs: number): void {
-    const { ring } = this.#modules.word();
+    const { ring } = this.#deps.word();
     if (nowMs - this.#ringAskedMs < FIRST_PAUSE_MS) return;
-    const preferred = this.partners.preferredRing(nowMs);
+    const preferred = this.claims.preferredRing(nowMs);
     if (preferred === null || preferred === ring) return;
-    const owner = [...this.partners.all].find(([, partner]) => partner.ring === preferred);
+    const owner = [...this.claims.all].find(([, partner]) => partner.ring === preferred);
     if (owner !== undefined) this.#send(...owner, nowMs);
   }
 
@@ -385,26 +383,26 @@ export class RangeHandshakes {
    */
   mayGive(to: PeerName, range: AddressRange, nowMs: number): boolean {
     if (!this.isOn) return true;
-    const partner = this.partners.get(to) ?? this.#add(to, nowMs);
-    const { ring } = this.#modules.word();
+    const partner = this.claims.get(to) ?? this.#add(to, nowMs);
+    const { ring } = this.#deps.word();
     if (partner.ring === ring && partner.gift === null) return true;
     partner.request = range;
-    if (partner.gift !== null) this.#modules.sendRing(to);
+    if (partner.gift !== null) this.#deps.sendRing(to);
     this.#send(to, partner, nowMs);
     return false;
   }
 
   /** Defers a space request that cannot be served now. `takeRequests` returns it later. */
   defer(from: PeerName, range: AddressRange): void {
-    const partner = this.partners.get(from);
+    const partner = this.claims.get(from);
     if (partner !== undefined) partner.request = range;
   }
 
   /** Removes and returns the deferred space requests that can now be served. */
   takeRequests(): { readonly peer: PeerName; readonly range: AddressRange }[] {
-    const { ring } = this.#modules.word();
+    const { ring } = this.#deps.word();
     const ready: { peer: PeerName; range: AddressRange }[] = [];
-    for (const [peer, partner] of this.partners.all) {
+    for (const [peer, partner] of this.claims.all) {
       if (partner.request === null || partner.gift !== null || partner.ring !== ring) continue;
       ready.push({ peer, range: partner.request });
       partner.request = null;
@@ -413,7 +411,7 @@ export class RangeHandshakes {
   }
 
   noteGiven(to: PeerName, range: AddressRange): void {
-    const partner = this.partners.get(to);
+    const partner = this.claims.get(to);
     if (partner !== undefined) partner.gift = range;
   }
 
@@ -422,21 +420,25 @@ export class RangeHandshakes {
    * this peer.
    */
   noteOwner(peer: PeerName, ownerOf: (address: number) => PeerName): void {
-    const partner = this.partners.get(peer);
+    const partner = this.claims.get(peer);
     if (partner?.gift == null || ownerOf(partner.gift.start) === this.#localPeer) return;
     partner.gift = null;
   }
 
-  #recordTransfer(from: PeerName, partner: Partner, { gift, accepted }: Handshake): void {
-    const isKnown = gift !== null && this.#modules.ownerOf(gift.start) !== from;
+  #recordTransfer(
+    from: PeerName,
+    partner: HandshakePeer,
+    { gift, accepted }: RangeHandshakeMessage,
+  ): void {
+    const isKnown = gift !== null && this.#deps.ownerOf(gift.start) !== from;
     partner.accepted = isKnown ? gift : null;
     if (accepted !== null && partner.gift?.start === accepted.start) partner.gift = null;
   }
 
   // Tracking of outstanding confirmations.
 
-  #add(peer: PeerName, nowMs: number): Partner {
-    const partner = this.partners.add(peer, nowMs);
+  #add(peer: PeerName, nowMs: number): HandshakePeer {
+    const partner = this.claims.add(peer, nowMs);
     this.#resetBackoff(partner);
     this.#await(peer, partner, nowMs);
     return partner;
@@ -446,9 +448,9 @@ export class RangeHandshakes {
    * Returns the state for the sender of a range claim, resetting it if the sender has restarted.
    * Returns null if the claim is from a previous router process or the peer table is full.
    */
-  #senderState(from: PeerName, word: Word, nowMs: number): Partner | null {
-    if (!this.partners.mayHear(from, word)) return null;
-    const partner = this.partners.get(from) ?? this.#add(from, nowMs);
+  #senderState(from: PeerName, word: RangeClaim, nowMs: number): HandshakePeer | null {
+    if (!this.claims.acceptsClaim(from, word)) return null;
+    const partner = this.claims.get(from) ?? this.#add(from, nowMs);
     partner.heardMs = nowMs;
     const { uid } = word;
     if (partner.uid !== uid) {
@@ -461,9 +463,9 @@ export class RangeHandshakes {
    * Pauses allocation until the peer confirms. An attacker can send messages under fake peer names,
    * so all peers outside the topology share a single timeout.
    */
-  #await(peer: PeerName, partner: Partner, nowMs: number): void {
+  #await(peer: PeerName, partner: HandshakePeer, nowMs: number): void {
     if (this.#hasTimedOut(peer, partner, nowMs)) return;
-    if (!this.partners.known.has(peer)) {
+    if (!this.claims.known.has(peer)) {
       const { sinceMs, lastMs } = this.#early;
       const isFirst = nowMs - lastMs >= EARLY_PAUSE_MS;
       this.#early = { sinceMs: isFirst ? nowMs : sinceMs, lastMs: nowMs };
@@ -476,72 +478,72 @@ export class RangeHandshakes {
    * Returns whether to stop waiting for the peer's confirmation. The timeout is shorter if the peer
    * cannot reply or has been outvoted.
    */
-  #hasTimedOut(peer: PeerName, { sinceMs, vote }: Partner, nowMs: number): boolean {
+  #hasTimedOut(peer: PeerName, { sinceMs, vote }: HandshakePeer, nowMs: number): boolean {
     const passedMs = nowMs - sinceMs;
-    if (passedMs >= CONFIRM_TIMEOUT_MS || passedMs < STRANGER_PATIENCE_MS)
+    if (passedMs >= CONFIRM_TIMEOUT_MS || passedMs < FIRST_MESSAGE_TIMEOUT_MS)
       return passedMs >= CONFIRM_TIMEOUT_MS;
     if (!this.#isAnswerable(peer)) return true;
-    return vote === false && this.partners.support(nowMs) === 'most';
+    return vote === false && this.claims.support(nowMs) === 'most';
   }
 
   /** Returns whether the peer is a v3 peer in the topology. */
   #isAnswerable(peer: PeerName): boolean {
-    return this.#modules.isHealer(peer) && this.partners.known.has(peer);
+    return this.#deps.isV3Peer(peer) && this.claims.known.has(peer);
   }
 
   // Sending handshakes.
 
   /** Resets the backoff and duplicate suppression, so that the next message is sent promptly. */
-  #resetBackoff(partner: Partner): void {
+  #resetBackoff(partner: HandshakePeer): void {
     partner.pauseMs = FIRST_PAUSE_MS;
     partner.summary = '';
   }
 
   /** Sends a handshake, unless an identical one was sent recently. */
-  #sendIfChanged(peer: PeerName, partner: Partner, nowMs: number): void {
+  #sendIfChanged(peer: PeerName, partner: HandshakePeer, nowMs: number): void {
     const isRecent = nowMs - partner.saidMs < partner.pauseMs / 2;
     const isDuplicate = (): boolean =>
       partner.summary === this.#summary(partner, this.#reply(peer, partner, nowMs));
     if (!isRecent || !isDuplicate()) this.#send(peer, partner, nowMs);
   }
 
-  #reply(peer: PeerName, partner: Partner, nowMs: number): Reply {
+  #reply(peer: PeerName, partner: HandshakePeer, nowMs: number): Reply {
     return {
       shared: this.shared.with(peer, partner),
-      confirms: this.partners.confirms(peer, partner),
-      wantsRing: this.partners.wantsRing(peer, partner, nowMs),
+      confirms: this.claims.confirms(peer, partner),
+      wantsRing: this.claims.wantsRing(peer, partner, nowMs),
     };
   }
 
-  #summary({ gift, accepted }: Partner, { confirms, wantsRing, shared }: Reply): string {
-    const word = `${this.partners.ownWord.version} ${startsOf(this.#modules.word().strays)}`;
+  #summary({ gift, accepted }: HandshakePeer, { confirms, wantsRing, shared }: Reply): string {
+    const word = `${this.claims.localClaim.version} ${startsOf(this.#deps.word().strays)}`;
     const addresses = shared.map(({ address }) => address);
     const gifts = `${gift?.start} ${accepted?.start}`;
     return `${this.#epoch} ${confirms} ${wantsRing} ${word} ${addresses} ${gifts}`;
   }
 
-  #hasNewDuplicates(peer: PeerName, partner: Partner): boolean {
+  #hasNewDuplicates(peer: PeerName, partner: HandshakePeer): boolean {
     const known = new Set(partner.shared.map(({ address }) => address));
     return this.shared.with(peer, partner).some(({ address }) => !known.has(address));
   }
 
-  #send(peer: PeerName, partner: Partner, nowMs: number, isRefresh = false): void {
-    const { isHealer, ping, send, word, used } = this.#modules;
+  #send(peer: PeerName, partner: HandshakePeer, nowMs: number, isRefresh = false): void {
+    const { isV3Peer, ping, send, word, used } = this.#deps;
     partner.repeatAtMs = nowMs + partner.pauseMs;
     partner.pauseMs = Math.min(2 * partner.pauseMs, MAX_PAUSE_MS);
     partner.saidMs = nowMs;
-    if (!isHealer(peer)) {
+    if (!isV3Peer(peer)) {
       ping(peer);
       return;
     }
     const reply = this.#reply(peer, partner, nowMs);
     partner.summary = this.#summary(partner, reply);
-    partner.sent = this.partners.takeNumber();
+    partner.sent = this.claims.takeNumber();
     partner.asked ??= partner.sent;
     partner.isRefused = reply.confirms === 0n && partner.epoch !== 0n;
     if (reply.wantsRing) this.#ringAskedMs = nowMs;
-    const { ownWord } = this.partners;
-    partner.toldVersion = ownWord.version;
+    const { localClaim } = this.claims;
+    partner.toldVersion = localClaim.version;
     const { ring, universe, strays, readiness } = word();
     const isKnown = partner.ring === null || partner.ring === ring;
     send(peer, {
@@ -549,10 +551,10 @@ export class RangeHandshakes {
       epoch: this.#epoch,
       number: partner.sent,
       answers: partner.received,
-      word: ownWord,
+      claim: localClaim,
       universe,
       readiness,
-      wantsWord: isRefresh || !partner.confirmed || partner.request !== null,
+      wantsClaim: isRefresh || !partner.confirmed || partner.request !== null,
       uses: (isKnown ? strays : used()).slice(0, MAX_HANDSHAKE_ENTRIES),
       wanted: this.shared.wanted,
       gift: partner.gift,

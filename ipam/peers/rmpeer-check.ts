@@ -4,7 +4,7 @@
  * therefore run again when the command does. The advice in explain-problems.ts uses the same rules.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import { MIN_RECLAIM_MS, type Peers } from './peers.js';
+import { type IpamPeerTable, MIN_RECLAIM_MS } from './peers.js';
 
 /** Minimum absence before a peer can be removed. It allows time for a reboot or a cable swap. */
 export const MIN_ABSENCE_MS = MIN_RECLAIM_MS;
@@ -14,13 +14,13 @@ export const MIN_ABSENCE_MS = MIN_RECLAIM_MS;
  */
 const ADVISED_ABSENCE_MS = 2 * MIN_ABSENCE_MS;
 
-export interface RemovalView {
-  readonly peers: Peers;
+export interface PeerRemovalInputs {
+  readonly peers: IpamPeerTable;
   /** Peers that own ranges. */
   readonly owners: ReadonlySet<PeerName>;
 }
 
-export type Doubt =
+export type RemovalObjection =
   /** No other peer is reachable, so this host is probably the one that is disconnected. */
   | { readonly kind: 'alone' }
   /** The peer was reachable too recently. */
@@ -32,10 +32,14 @@ export type Doubt =
   | { readonly kind: 'minority'; readonly reached: number; readonly owners: number };
 
 /** Returns the reason not to suggest removing a peer, or null if removal can be suggested. */
-export function doubtAboutAdvice(target: PeerName, view: RemovalView, nowMs: number): Doubt | null {
+export function checkPeerRemovalAdvice(
+  target: PeerName,
+  view: PeerRemovalInputs,
+  nowMs: number,
+): RemovalObjection | null {
   const absentMs = view.peers.goneMs(target, nowMs);
   const isRecent = absentMs < ADVISED_ABSENCE_MS;
-  return isRecent ? { kind: 'recent', absentMs } : doubtAbout(target, view, false, nowMs);
+  return isRecent ? { kind: 'recent', absentMs } : checkPeerRemoval(target, view, false, nowMs);
 }
 
 /**
@@ -43,12 +47,12 @@ export function doubtAboutAdvice(target: PeerName, view: RemovalView, nowMs: num
  * @param force Whether to skip the isolation and majority checks. The minimum absence still
  *   applies.
  */
-export function doubtAbout(
+export function checkPeerRemoval(
   target: PeerName,
-  { peers, owners }: RemovalView,
+  { peers, owners }: PeerRemovalInputs,
   force: boolean,
   nowMs: number,
-): Doubt | null {
+): RemovalObjection | null {
   if (!force && peers.known.size <= 1) return { kind: 'alone' };
   const absentMs = peers.goneMs(target, nowMs);
   if (absentMs < MIN_ABSENCE_MS) return { kind: 'recent', absentMs };

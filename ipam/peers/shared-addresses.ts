@@ -6,16 +6,16 @@
  */
 import type { Ipv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { type AddressRange, overlaps, sizeOf } from '../space/range.js';
+import { type AddressRange, rangeSize, rangesOverlap } from '../space/range.js';
 import { RangeSet } from '../space/range-set.js';
 import type { NamedAddress } from './codec.js';
-import type { OwnWord, Partner, Partners } from './partner-claims.js';
+import type { HandshakePeer, LocalRangeState, PeerRangeClaims } from './range-claims.js';
 
 /** How long to wait for peers to answer an address query. */
 const INQUIRY_MS = 2_000;
 
-export interface SharedAddressesModules {
-  readonly word: () => OwnWord;
+export interface SharedAddressesDeps {
+  readonly word: () => LocalRangeState;
   /** Returns all addresses in use on this host. */
   readonly used: () => readonly AddressRange[];
   /** Returns the identifier that uses an address on this host, or undefined if it is unused. */
@@ -32,8 +32,8 @@ export interface SharedAddress {
 
 export class SharedAddresses {
   readonly #localPeer: PeerName;
-  readonly #partners: Partners;
-  readonly #modules: SharedAddressesModules;
+  readonly #partners: PeerRangeClaims;
+  readonly #deps: SharedAddressesDeps;
   /**
    * Asks all v3 peers which addresses they use. Returns the sequence number of the message sent to
    * each peer.
@@ -48,13 +48,13 @@ export class SharedAddresses {
 
   constructor(
     localPeer: PeerName,
-    partners: Partners,
-    modules: SharedAddressesModules,
+    partners: PeerRangeClaims,
+    deps: SharedAddressesDeps,
     askAll: (nowMs: number) => ReadonlyMap<PeerName, bigint>,
   ) {
     this.#localPeer = localPeer;
     this.#partners = partners;
-    this.#modules = modules;
+    this.#deps = deps;
     this.#askAll = askAll;
   }
 
@@ -71,15 +71,15 @@ export class SharedAddresses {
   }
 
   #computeBlocked(): readonly AddressRange[] {
-    const { universe } = this.#modules.word();
+    const { universe } = this.#deps.word();
     const blocked: AddressRange[] = [];
     for (const partner of this.#partners.all.values()) {
       for (const range of partner.uses.within(universe)) blocked.push(range);
       const theirs = partner.universe;
       // When two allocation ranges overlap, leave the smaller one to the peers that are configured
       // with it.
-      if (theirs === null || !overlaps(theirs, universe)) continue;
-      if (sizeOf(theirs) < sizeOf(universe)) blocked.push(theirs);
+      if (theirs === null || !rangesOverlap(theirs, universe)) continue;
+      if (rangeSize(theirs) < rangeSize(universe)) blocked.push(theirs);
     }
     return RangeSet.of(blocked).ranges;
   }
@@ -89,7 +89,7 @@ export class SharedAddresses {
    * candidates for transfer.
    */
   *strays(): Iterable<{ readonly peer: PeerName; readonly ranges: readonly AddressRange[] }> {
-    const { ring } = this.#modules.word();
+    const { ring } = this.#deps.word();
     for (const [peer, partner] of this.#partners.all) {
       const { ranges } = partner.uses;
       if (partner.ring === ring && ranges.length > 0) yield { peer, ranges };
@@ -109,8 +109,8 @@ export class SharedAddresses {
    * Returns the addresses in use on this host that the peer also uses or wants.
    * @param wanted The addresses that the peer is about to use.
    */
-  with(peer: PeerName, partner: Partner, wanted = partner.wanted): NamedAddress[] {
-    const { holderOf, used } = this.#modules;
+  with(peer: PeerName, partner: HandshakePeer, wanted = partner.wanted): NamedAddress[] {
+    const { holderOf, used } = this.#deps;
     const found = new Map<Ipv4, string>();
     const { uses } = partner;
     const note = (address: Ipv4): void => {

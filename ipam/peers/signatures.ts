@@ -10,8 +10,8 @@ import { ByteWriter } from '../../core/bytes.js';
 import { isSignedBy } from '../../core/crypto/host-key.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import type { IpamModules } from '../interfaces.js';
-import { SIGNATURE, type SignedWord, type Word } from './codec.js';
+import type { IpamDeps } from '../interfaces.js';
+import { HANDSHAKE_SIGNATURE_OFFSETS, type RangeClaim, type SignedRangeClaim } from './codec.js';
 
 /**
  * Rate limit for signature checks: a burst of 10,000 for hosts that start simultaneously, then
@@ -23,17 +23,17 @@ const NOTHING = new Uint8Array(0);
 /** The domain-separation label and the content that a signature covers. */
 type SignedContent = readonly [label: string, content: Uint8Array];
 
-export type SignaturesModules = Pick<IpamModules, 'keys' | 'isSigned'>;
+export type SignaturesDeps = Pick<IpamDeps, 'keys' | 'isSigned'>;
 
-export class Signatures {
+export class IpamSignatures {
   readonly #localPeer: PeerName;
-  readonly #modules: SignaturesModules;
+  readonly #deps: SignaturesDeps;
   readonly #checks = new TokenBucket(CHECKS, 0);
-  #last: { readonly word: Word; readonly signed: SignedWord } | null = null;
+  #last: { readonly word: RangeClaim; readonly signed: SignedRangeClaim } | null = null;
 
-  constructor(localPeer: PeerName, modules: SignaturesModules) {
+  constructor(localPeer: PeerName, deps: SignaturesDeps) {
     this.#localPeer = localPeer;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -41,11 +41,11 @@ export class Signatures {
    * messages.
    */
   hasKey(peer: PeerName): boolean {
-    return (this.#modules.keys?.keyOf(peer) ?? null) !== null;
+    return (this.#deps.keys?.keyOf(peer) ?? null) !== null;
   }
 
   /** Signs a range claim. The most recent signature is cached. */
-  signWord(word: Word): SignedWord {
+  signClaim(word: RangeClaim): SignedRangeClaim {
     if (this.#last?.word !== word) {
       const signature = this.#sign(claimStatement(this.#localPeer, word));
       this.#last = { word, signed: { ...word, signature } };
@@ -53,24 +53,27 @@ export class Signatures {
     return this.#last.signed;
   }
 
-  isWordOf(author: PeerName, word: SignedWord, nowMs: number): boolean {
+  verifyClaim(author: PeerName, word: SignedRangeClaim, nowMs: number): boolean {
     return this.#isSigned(author, claimStatement(author, word), word.signature, nowMs);
   }
 
   /** Writes the signature into the encoded message. */
   signHandshake(to: PeerName, payload: Uint8Array): void {
     const statement = handshakeStatement(this.#localPeer, to, payload);
-    payload.set(this.#sign(statement), SIGNATURE.start);
+    payload.set(this.#sign(statement), HANDSHAKE_SIGNATURE_OFFSETS.start);
   }
 
-  isHandshakeOf(author: PeerName, payload: Uint8Array, nowMs: number): boolean {
-    const signature = payload.subarray(SIGNATURE.start, SIGNATURE.end);
+  verifyHandshake(author: PeerName, payload: Uint8Array, nowMs: number): boolean {
+    const signature = payload.subarray(
+      HANDSHAKE_SIGNATURE_OFFSETS.start,
+      HANDSHAKE_SIGNATURE_OFFSETS.end,
+    );
     const statement = handshakeStatement(author, this.#localPeer, payload);
     return this.#isSigned(author, statement, signature, nowMs);
   }
 
   #sign(statement: SignedContent): Uint8Array {
-    return this.#modules.keys?.hostKey.sign(...statement) ?? NOTHING;
+    return this.#deps.keys?.hostKey.sign(...statement) ?? NOTHING;
   }
 
   /**
@@ -83,7 +86,7 @@ export class Signatures {
     signature: Uint8Array,
     nowMs: number,
   ): boolean {
-    const { keys, isSigned = isSignedBy } = this.#modules;
+    const { keys, isSigned = isSignedBy } = this.#deps;
     if (!keys) return true;
     const key = keys.keyOf(author);
     if (key === null || !this.#checks.tryTake(nowMs)) return false;
@@ -91,7 +94,7 @@ export class Signatures {
   }
 }
 
-function claimStatement(author: PeerName, { uid, version, ring, owns }: Word): SignedContent {
+function claimStatement(author: PeerName, { uid, version, ring, owns }: RangeClaim): SignedContent {
   const content = new ByteWriter().u48be(author).u64be(uid).u64be(version).u64be(ring);
   for (const { start, end } of owns) content.u32be(start).u32be(end - 1);
   return ['weave-net 3 ranges', content.finish()];
@@ -99,5 +102,8 @@ function claimStatement(author: PeerName, { uid, version, ring, owns }: Word): S
 
 function handshakeStatement(author: PeerName, to: PeerName, payload: Uint8Array): SignedContent {
   const content = new ByteWriter(payload.length).u48be(author).u48be(to);
-  return ['weave-net 3 allocators', content.bytes(payload.subarray(SIGNATURE.end)).finish()];
+  return [
+    'weave-net 3 allocators',
+    content.bytes(payload.subarray(HANDSHAKE_SIGNATURE_OFFSETS.end)).finish(),
+  ];
 }

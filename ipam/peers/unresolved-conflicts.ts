@@ -5,7 +5,7 @@
  */
 import type { Ipv4 } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { ConflictStatus } from '../interfaces.js';
+import type { RangeConflictStatus } from '../interfaces.js';
 import type { RingConflict } from '../ring/ring-merge.js';
 import type { AddressRange } from '../space/range.js';
 
@@ -24,24 +24,24 @@ interface Conflict {
 }
 
 /** A peer whose ring cannot be merged with the local ring. */
-export interface Refusal {
+export interface RejectedRing {
   readonly peer: PeerName;
   readonly code: string;
   readonly text: string;
   readonly sinceMs: number;
 }
 
-export class Conflicts {
+export class UnresolvedRingConflicts {
   /** Disputed ranges, keyed by token and remote owner. BOUNDED by MAX_CONFLICTS. */
   readonly #conflicts = new Map<string, Conflict>();
   /** Rejected rings, keyed by peer. BOUNDED by MAX_REFUSALS. */
-  readonly #refusals = new Map<PeerName, Refusal & { lastMs: number }>();
+  readonly #refusals = new Map<PeerName, RejectedRing & { lastMs: number }>();
 
   get size(): number {
     return this.#conflicts.size + this.#refusals.size;
   }
 
-  get refusals(): readonly Refusal[] {
+  get refusals(): readonly RejectedRing[] {
     return [...this.#refusals.values()];
   }
 
@@ -111,7 +111,7 @@ export class Conflicts {
     }
   }
 
-  status(nowMs: number): ConflictStatus[] {
+  status(nowMs: number): RangeConflictStatus[] {
     return [...this.#conflicts.values()].map((conflict) => ({
       start: conflict.range.start as Ipv4,
       end: conflict.range.end,

@@ -6,16 +6,16 @@ import { formatDuration } from '../../core/duration.js';
 import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import type { Holdings } from '../allocation/holdings.js';
-import type { RemovalOptions, RequestId } from '../interfaces.js';
-import type { Outbox } from '../outbox.js';
-import type { Ballot } from '../peers/codec.js';
-import type { Peers } from '../peers/peers.js';
-import { type Doubt, doubtAbout, MIN_ABSENCE_MS } from '../peers/rmpeer-check.js';
+import type { AllocationState } from '../allocation/allocation-state.js';
+import type { PeerRemovalOptions, RequestId } from '../interfaces.js';
+import type { IpamActionQueue } from '../outbox.js';
+import type { TakeoverMessage } from '../peers/codec.js';
+import type { IpamPeerTable } from '../peers/peers.js';
+import { checkPeerRemoval, MIN_ABSENCE_MS, type RemovalObjection } from '../peers/rmpeer-check.js';
 import type { Ring } from '../ring/ring.js';
 import { HAND_OVER_INCREMENT } from '../ring/ring.js';
-import { sizeOf } from '../space/range.js';
-import { TakeOver } from './take-over-ranges.js';
+import { rangeSize } from '../space/range.js';
+import { RangeTakeover } from './take-over-ranges.js';
 
 export interface DeparturesOptions {
   readonly localPeer: PeerName;
@@ -23,14 +23,14 @@ export interface DeparturesOptions {
   readonly takeOverIncrement: number;
 }
 
-export interface DeparturesModules {
-  readonly peers: Peers;
-  readonly holdings: Holdings;
-  readonly outbox: Outbox;
+export interface DeparturesDeps {
+  readonly peers: IpamPeerTable;
+  readonly holdings: AllocationState;
+  readonly outbox: IpamActionQueue;
   readonly random: Random;
   /** Returns whether the peer has a host key and has not been removed from the network. */
   readonly isMember: (peer: PeerName) => boolean;
-  readonly send: (to: PeerName, ballot: Ballot) => void;
+  readonly send: (to: PeerName, ballot: TakeoverMessage) => void;
   /** Called after this peer has taken over another peer's ranges. */
   readonly onTaken: () => void;
   /**
@@ -40,21 +40,21 @@ export interface DeparturesModules {
   readonly onLeft: () => void;
 }
 
-export class Departures {
+export class PeerDepartures {
   readonly #options: DeparturesOptions;
-  readonly #modules: DeparturesModules;
-  readonly #takeOver: TakeOver;
+  readonly #deps: DeparturesDeps;
+  readonly #takeOver: RangeTakeover;
 
-  constructor(options: DeparturesOptions, modules: DeparturesModules) {
+  constructor(options: DeparturesOptions, deps: DeparturesDeps) {
     this.#options = options;
-    this.#modules = modules;
-    this.#takeOver = new TakeOver(options.localPeer, {
-      peers: modules.peers,
-      random: modules.random,
-      isMember: modules.isMember,
-      owners: () => modules.holdings.ring.owners(),
-      rangesOf: (peer) => modules.holdings.ring.rangesOf(peer),
-      send: modules.send,
+    this.#deps = deps;
+    this.#takeOver = new RangeTakeover(options.localPeer, {
+      peers: deps.peers,
+      random: deps.random,
+      isMember: deps.isMember,
+      owners: () => deps.holdings.ring.owners(),
+      rangesOf: (peer) => deps.holdings.ring.rangesOf(peer),
+      send: deps.send,
       onAgreed: (target, request) => this.#takeRanges(target, request),
       onRefused: (target, request, why) => this.#reportRefusal(target, request, why),
     });
@@ -64,8 +64,8 @@ export class Departures {
    * Starts a takeover requested by the user. `text` is the target's nickname or formatted peer
    * name.
    */
-  takeOver(text: string, request: RequestId, options: RemovalOptions, nowMs: number): void {
-    const { peers, holdings, outbox } = this.#modules;
+  takeOver(text: string, request: RequestId, options: PeerRemovalOptions, nowMs: number): void {
+    const { peers, holdings, outbox } = this.#deps;
     const { force, isDeleted = false } = options;
     const found = resolvePeer(text, peers, holdings.ring);
     if (found.kind === 'ambiguous') {
@@ -79,7 +79,7 @@ export class Departures {
     const { peer } = found;
     const skipsChecks = isDeleted || peers.known.has(peer);
     const view = { peers, owners: holdings.ring.owners() };
-    const objection = skipsChecks ? null : doubtAbout(peer, view, force, nowMs);
+    const objection = skipsChecks ? null : checkPeerRemoval(peer, view, force, nowMs);
     if (objection === null) this.#takeOver.begin(peer, request, force, nowMs);
     else this.#reportRefusal(peer, request, formatObjection(objection, formatPeerName(peer)));
   }
@@ -92,7 +92,7 @@ export class Departures {
     return this.#takeOver.maySettle(peer);
   }
 
-  handleBallot(from: PeerName, ballot: Ballot, nowMs: number): void {
+  handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
     this.#takeOver.handleBallot(from, ballot, nowMs);
   }
 
@@ -103,14 +103,14 @@ export class Departures {
   /** Transfers the local ranges to another peer, if there is one. */
   leave(): void {
     const { localPeer } = this.#options;
-    const { peers, holdings, outbox, onLeft } = this.#modules;
+    const { peers, holdings, outbox, onLeft } = this.#deps;
     const { ring } = holdings;
     const successor = chooseSuccessor(localPeer, peers, ring);
     // Without a successor, leave the ring unchanged so that this peer can resume if it is started
     // again.
     if (successor === null || !ring.hasOwner(localPeer)) return;
     ring.transfer(localPeer, successor, HAND_OVER_INCREMENT);
-    holdings.followRing();
+    holdings.syncWithRing();
     outbox.save();
     onLeft();
     outbox.broadcast();
@@ -120,12 +120,12 @@ export class Departures {
   }
 
   #takeRanges(target: PeerName, request: RequestId | null): void {
-    const { peers, holdings, outbox, onTaken } = this.#modules;
+    const { peers, holdings, outbox, onTaken } = this.#deps;
     const { localPeer, takeOverIncrement } = this.#options;
     const taken = holdings.ring.transfer(target, localPeer, takeOverIncrement);
-    const addresses = taken.reduce((sum, range) => sum + sizeOf(range), 0);
+    const addresses = taken.reduce((sum, range) => sum + rangeSize(range), 0);
     if (addresses > 0) {
-      holdings.followRing();
+      holdings.syncWithRing();
       onTaken();
       outbox.broadcast();
     }
@@ -136,7 +136,7 @@ export class Departures {
   }
 
   #reportRefusal(target: PeerName, request: RequestId | null, why: string): void {
-    const { peers, outbox } = this.#modules;
+    const { peers, outbox } = this.#deps;
     const peer = peers.describe(target);
     if (request === null)
       outbox.log('info', 'automatic takeover of IP ranges failed', { peer, why });
@@ -145,12 +145,12 @@ export class Departures {
 
   #refuse(request: RequestId, text: string): void {
     const failure = { status: 'failed', code: 'ipam-take-over-refused', text } as const;
-    this.#modules.outbox.complete(request, failure);
+    this.#deps.outbox.complete(request, failure);
   }
 }
 
 /** Explains why a peer was not removed, what to do next, and the risk of forcing the removal. */
-function formatObjection(objection: Doubt, name: string): string {
+function formatObjection(objection: RemovalObjection, name: string): string {
   const risk = `If you are sure that the host is permanently down and not just disconnected, run 'weave rmpeer --force ${name}'. If it is still running, this can cause duplicate addresses`;
   switch (objection.kind) {
     case 'alone':
@@ -167,7 +167,7 @@ function formatObjection(objection: Doubt, name: string): string {
  * ring order), any connected peer, any other owner, any known peer. Source: docs/reference/ipam.md
  * 12.2.
  */
-function chooseSuccessor(localPeer: PeerName, peers: Peers, ring: Ring): PeerName | null {
+function chooseSuccessor(localPeer: PeerName, peers: IpamPeerTable, ring: Ring): PeerName | null {
   const others = (list: Iterable<PeerName>): PeerName[] =>
     [...list].filter((peer) => peer !== localPeer && peer !== 0);
   const owners = others(ring.owners());
@@ -182,7 +182,7 @@ type FoundPeer =
   | { readonly kind: 'ambiguous'; readonly text: string };
 
 /** Resolves a nickname or formatted peer name. Peers that own no ranges are reported as unknown. */
-function resolvePeer(text: string, peers: Peers, ring: Ring): FoundPeer {
+function resolvePeer(text: string, peers: IpamPeerTable, ring: Ring): FoundPeer {
   const named = peers.byNickname(text);
   const owning = named.filter((peer) => ring.hasOwner(peer));
   if (owning.length > 1) {

@@ -11,9 +11,9 @@
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { RequestId } from '../interfaces.js';
-import type { Ballot } from '../peers/codec.js';
-import type { Peers } from '../peers/peers.js';
-import { type AddressRange, overlaps } from '../space/range.js';
+import type { TakeoverMessage } from '../peers/codec.js';
+import type { IpamPeerTable } from '../peers/peers.js';
+import { type AddressRange, rangesOverlap } from '../space/range.js';
 
 /**
  * How long a candidate waits for votes. It is shorter than PROMISE_MS, so that votes cannot expire
@@ -45,22 +45,22 @@ interface Promised {
   readonly ranges: readonly AddressRange[];
 }
 
-export interface TakeOverModules {
-  readonly peers: Peers;
+export interface TakeOverDeps {
+  readonly peers: IpamPeerTable;
   readonly random: Random;
   readonly isMember: (peer: PeerName) => boolean;
   readonly owners: () => ReadonlySet<PeerName>;
   readonly rangesOf: (peer: PeerName) => readonly AddressRange[];
-  readonly send: (to: PeerName, ballot: Ballot) => void;
+  readonly send: (to: PeerName, ballot: TakeoverMessage) => void;
   /** Called when the takeover is approved and the target's ranges may be transferred. */
   readonly onAgreed: (target: PeerName, request: RequestId | null) => void;
   /** Called when the takeover fails, with a one-sentence reason. */
   readonly onRefused: (target: PeerName, request: RequestId | null, why: string) => void;
 }
 
-export class TakeOver {
+export class RangeTakeover {
   readonly #localPeer: PeerName;
-  readonly #modules: TakeOverModules;
+  readonly #deps: TakeOverDeps;
   /** Takeovers in progress, keyed by target. BOUNDED by the number of range owners. */
   readonly #attempts = new Map<PeerName, Attempt>();
   /** Votes given to other candidates, keyed by target. BOUNDED by MAX_PROMISES. */
@@ -71,21 +71,21 @@ export class TakeOver {
    */
   readonly #retryAtMs = new Map<PeerName, number>();
 
-  constructor(localPeer: PeerName, modules: TakeOverModules) {
+  constructor(localPeer: PeerName, deps: TakeOverDeps) {
     this.#localPeer = localPeer;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** Starts a takeover. With `force`, it proceeds even if peers are unreachable or do not reply. */
   begin(target: PeerName, request: RequestId | null, force: boolean, nowMs: number): void {
     const why = this.#objection(target, request !== null && !force);
     if (why !== null) {
-      this.#modules.onRefused(target, request, why);
+      this.#deps.onRefused(target, request, why);
       return;
     }
-    const { peers, random, send } = this.#modules;
+    const { peers, random, send } = this.#deps;
     const others = [...peers.known].filter(
-      (peer) => peer !== this.#localPeer && peers.healers.has(peer),
+      (peer) => peer !== this.#localPeer && peers.v3Peers.has(peer),
     );
     const round = random.uint64();
     this.#attempts.set(target, {
@@ -101,7 +101,7 @@ export class TakeOver {
     this.#decide(target);
   }
 
-  handleBallot(from: PeerName, ballot: Ballot, nowMs: number): void {
+  handleBallot(from: PeerName, ballot: TakeoverMessage, nowMs: number): void {
     const { target, round } = ballot;
     const attempt = this.#attempts.get(target);
     const isAnswer = attempt?.round === round && attempt.waitingFor.has(from);
@@ -111,14 +111,14 @@ export class TakeOver {
       attempt.agreed.add(from);
       this.#decide(target);
     } else if (ballot.step === 'refuse' && isAnswer) {
-      this.#fail(target, `${this.#modules.peers.describe(from)} refuses: ${ballot.reason}`, nowMs);
+      this.#fail(target, `${this.#deps.peers.describe(from)} refuses: ${ballot.reason}`, nowMs);
     }
   }
 
   handleTick(nowMs: number): void {
     for (const [target, attempt] of this.#attempts) {
       if (nowMs < attempt.untilMs) continue;
-      const silent = [...attempt.waitingFor].map((peer) => this.#modules.peers.describe(peer));
+      const silent = [...attempt.waitingFor].map((peer) => this.#deps.peers.describe(peer));
       if (attempt.force) this.#pass(target, attempt);
       else this.#fail(target, `no reply from ${silent.slice(0, 8).join(', ')}`, nowMs);
     }
@@ -138,8 +138,8 @@ export class TakeOver {
     if (promise === undefined) return true;
     // Once the takeover appears in the local ring, any ranges that the peer still has are safe to
     // confirm.
-    const taken = this.#modules.rangesOf(promise.candidate);
-    const isDone = promise.ranges.some((lost) => taken.some((range) => overlaps(range, lost)));
+    const taken = this.#deps.rangesOf(promise.candidate);
+    const isDone = promise.ranges.some((lost) => taken.some((range) => rangesOverlap(range, lost)));
     if (isDone) this.#promises.delete(peer);
     return isDone;
   }
@@ -149,11 +149,11 @@ export class TakeOver {
    * lowest first.
    */
   #reclaim(nowMs: number): void {
-    const { peers, owners } = this.#modules;
+    const { peers, owners } = this.#deps;
     const afterMs = peers.reclaimAfterMs;
     if (afterMs === null) return;
     const all = owners();
-    const able = [...all].filter((peer) => peers.known.has(peer) && peers.healers.has(peer));
+    const able = [...all].filter((peer) => peers.known.has(peer) && peers.v3Peers.has(peer));
     if (!all.has(this.#localPeer)) return;
     const waitMs = afterMs + RETRY_MS * able.filter((peer) => peer < this.#localPeer).length;
     for (const target of all) {
@@ -164,14 +164,14 @@ export class TakeOver {
     }
   }
 
-  #vote(from: PeerName, { step, target, round }: Ballot, nowMs: number): void {
+  #vote(from: PeerName, { step, target, round }: TakeoverMessage, nowMs: number): void {
     const reason = this.#refusal(from, target, step === 'ask-if-gone', nowMs);
     if (reason === null) {
-      const ranges = this.#modules.rangesOf(target);
+      const ranges = this.#deps.rangesOf(target);
       this.#promises.set(target, { candidate: from, atMs: nowMs, ranges });
     }
     const answer = reason === null ? 'agree' : 'refuse';
-    this.#modules.send(from, { step: answer, target, round, reason: reason ?? '' });
+    this.#deps.send(from, { step: answer, target, round, reason: reason ?? '' });
   }
 
   /**
@@ -179,10 +179,10 @@ export class TakeOver {
    * candidate.
    */
   #refusal(from: PeerName, target: PeerName, ifGone: boolean, nowMs: number): string | null {
-    const { peers } = this.#modules;
+    const { peers } = this.#deps;
     if (target === this.#localPeer) return 'that is me, and I am alive';
     if (peers.known.has(target)) return 'the peer is alive, I can see it';
-    if (this.#modules.isMember(target) && peers.goneMs(target, nowMs) < RESTART_MS) {
+    if (this.#deps.isMember(target) && peers.goneMs(target, nowMs) < RESTART_MS) {
       return 'the peer may only be restarting';
     }
     const afterMs = peers.reclaimAfterMs;
@@ -206,7 +206,7 @@ export class TakeOver {
 
   /** Returns the reason why a takeover cannot start, or null if it can. */
   #objection(target: PeerName, needsOwners: boolean): string | null {
-    const { peers, owners } = this.#modules;
+    const { peers, owners } = this.#deps;
     if (peers.known.has(target)) {
       return `${peers.describe(target)} is alive and still connected; stop Weave Net on that host, or wait until it has left the mesh`;
     }
@@ -226,20 +226,20 @@ export class TakeOver {
       this.#pass(target, attempt);
       return;
     }
-    const { peers } = this.#modules;
+    const { peers } = this.#deps;
     const voters = peers.witnesses(peers.goneSinceMs(target) ?? Number.NEGATIVE_INFINITY);
     const votes = voters.filter((peer) => attempt.agreed.has(peer)).length;
     if (2 * votes > voters.length) this.#pass(target, attempt);
     else {
       this.#attempts.delete(target);
       const why = `only ${votes} of ${voters.length} range owners agreed, but a majority is required`;
-      this.#modules.onRefused(target, null, why);
+      this.#deps.onRefused(target, null, why);
     }
   }
 
   #pass(target: PeerName, attempt: Attempt): void {
     this.#attempts.delete(target);
-    const { peers, onAgreed, onRefused } = this.#modules;
+    const { peers, onAgreed, onRefused } = this.#deps;
     if (peers.known.has(target)) {
       onRefused(target, attempt.request, `${formatPeerName(target)} has just reconnected`);
     } else onAgreed(target, attempt.request);
@@ -250,6 +250,6 @@ export class TakeOver {
     if (attempt === undefined) return;
     this.#attempts.delete(target);
     this.#retryAtMs.set(target, nowMs + RETRY_MS);
-    this.#modules.onRefused(target, attempt.request, why);
+    this.#deps.onRefused(target, attempt.request, why);
   }
 }

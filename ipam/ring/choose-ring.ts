@@ -15,7 +15,7 @@
  * Weights that are summed to give a host's willingness to give up its ring. The score is 0 if other
  * peers own ranges in the ring.
  */
-export const READINESS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
+export const RING_YIELD_WEIGHTS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
 
 /**
  * Returns the ID of the ring to keep, or null if no peer has a ring.

@@ -12,7 +12,7 @@ import type { PeerName } from '../../core/peer-name.js';
  * Identifies a voter. A peer that loses its state gets a new UID, because it can no longer keep its
  * old promises.
  */
-export interface NodeId {
+export interface PaxosNodeId {
   readonly name: PeerName;
   readonly uid: bigint;
 }
@@ -20,7 +20,7 @@ export interface NodeId {
 export interface ProposalId {
   /** The round number, or 0 for no proposal. */
   readonly round: bigint;
-  readonly proposer: NodeId;
+  readonly proposer: PaxosNodeId;
 }
 
 export interface AcceptedValue {
@@ -31,25 +31,25 @@ export interface AcceptedValue {
 }
 
 /** A node's latest promise and accepted proposal. */
-export interface NodeClaims {
+export interface PaxosNodeClaims {
   readonly promise: ProposalId;
   readonly accepted: ProposalId;
   readonly acceptedValue: AcceptedValue;
 }
 
-export interface NodeEntry {
-  readonly node: NodeId;
-  readonly claims: NodeClaims;
+export interface PaxosNodeEntry {
+  readonly node: PaxosNodeId;
+  readonly claims: PaxosNodeClaims;
 }
 
 /** Maximum number of voters. Any further voters are ignored. */
 export const MAX_VOTERS = 4096;
 const MAX_ROUND = 2n ** 63n;
 
-const NO_NODE: NodeId = { name: 0 as PeerName, uid: 0n };
+const NO_NODE: PaxosNodeId = { name: 0 as PeerName, uid: 0n };
 const NO_PROPOSAL: ProposalId = { round: 0n, proposer: NO_NODE };
 const NO_VALUE: AcceptedValue = { value: [], origin: NO_PROPOSAL };
-const NO_CLAIMS: NodeClaims = {
+const NO_CLAIMS: PaxosNodeClaims = {
   promise: NO_PROPOSAL,
   accepted: NO_PROPOSAL,
   acceptedValue: NO_VALUE,
@@ -63,26 +63,26 @@ function compare(a: ProposalId, b: ProposalId): number {
   return a.proposer.uid < b.proposer.uid ? -1 : 1;
 }
 
-const keyOf = (node: NodeId): string => `${node.name} ${node.uid}`;
+const keyOf = (node: PaxosNodeId): string => `${node.name} ${node.uid}`;
 
-export class Consensus {
-  readonly #self: NodeId;
+export class PaxosNode {
+  readonly #self: PaxosNodeId;
   /** The quorum size. It is 0 while this node only votes and has not proposed. */
   #quorum = 0;
   /** Each node's claims, keyed by name and UID. BOUNDED by MAX_VOTERS. */
-  readonly #nodes = new Map<string, NodeEntry>();
+  readonly #nodes = new Map<string, PaxosNodeEntry>();
 
-  constructor(self: NodeId) {
+  constructor(self: PaxosNodeId) {
     this.#self = self;
   }
 
   /** The claims of all known nodes. */
-  get knowledge(): readonly NodeEntry[] {
+  get knowledge(): readonly PaxosNodeEntry[] {
     return [...this.#nodes.values()];
   }
 
   /** This node's claims, or null if it has made none. */
-  get ownEntry(): NodeEntry | null {
+  get ownEntry(): PaxosNodeEntry | null {
     return this.#nodes.get(keyOf(this.#self)) ?? null;
   }
 
@@ -114,7 +114,10 @@ export class Consensus {
    * Merges another node's state. In the result, `learnt` is true if any entry was new, and
    * `changed` is true if the local claims changed and must be gossiped.
    */
-  merge(entries: readonly NodeEntry[]): { readonly learnt: boolean; readonly changed: boolean } {
+  merge(entries: readonly PaxosNodeEntry[]): {
+    readonly learnt: boolean;
+    readonly changed: boolean;
+  } {
     let learnt = false;
     for (const entry of entries) if (this.#learn(entry)) learnt = true;
     return { learnt, changed: learnt && this.#reconsider() };
@@ -139,19 +142,19 @@ export class Consensus {
   }
 
   /** Restores the claims that were persisted before a restart. */
-  restore(entries: readonly NodeEntry[]): void {
+  restore(entries: readonly PaxosNodeEntry[]): void {
     for (const entry of entries) this.#learn(entry, true);
   }
 
-  #own(): NodeClaims {
+  #own(): PaxosNodeClaims {
     return this.#nodes.get(keyOf(this.#self))?.claims ?? NO_CLAIMS;
   }
 
-  #store(claims: NodeClaims): void {
+  #store(claims: PaxosNodeClaims): void {
     this.#nodes.set(keyOf(this.#self), { node: this.#self, claims });
   }
 
-  #learn({ node, claims }: NodeEntry, restoring = false): boolean {
+  #learn({ node, claims }: PaxosNodeEntry, restoring = false): boolean {
     const key = keyOf(node);
     const known = this.#nodes.get(key)?.claims;
     // Reject rounds near the 64-bit limit, which no later proposal could exceed.
@@ -200,7 +203,7 @@ export class Consensus {
    * Chooses the proposer's value once a quorum has promised: the most recently accepted value, or
    * else the list of known nodes.
    */
-  #chooseValue(claims: NodeClaims): NodeClaims {
+  #chooseValue(claims: PaxosNodeClaims): PaxosNodeClaims {
     const { promise } = claims;
     let count = 0;
     let latest = NO_CLAIMS;

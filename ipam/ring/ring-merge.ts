@@ -2,7 +2,7 @@
  * Merges a received ring into the local ring by taking the union of the tokens and the newer entry
  * for each. This is sufficient in a healthy network, where only an entry's owner changes it. After
  * a takeover, a restore from backup or a partition, two peers may claim the same addresses. A
- * `MergePolicy` resolves such conflicts, and they never close a connection. Source:
+ * `RingMergePolicy` resolves such conflicts, and they never close a connection. Source:
  * docs/reference/ipam.md 4.
  */
 import { ProtocolError } from '../../core/errors.js';
@@ -10,7 +10,7 @@ import { formatIpv4 } from '../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { RingEntry, RingState } from '../interfaces.js';
 import type { AddressRange } from '../space/range.js';
-import { checkRing, distance, raise } from './ring.js';
+import { checkRing, incrementVersion, ringDistance } from './ring.js';
 
 /** A received entry that assigns a locally owned, in-use range to another peer. */
 export interface RingConflict extends AddressRange {
@@ -30,24 +30,24 @@ export interface RingConflict extends AddressRange {
  * How to resolve a conflict: `take` the received entry, `keep` the local entry, or `counter` with a
  * local entry of a higher version.
  */
-export type Resolution = 'take' | 'keep' | 'counter';
+export type RingConflictResolution = 'take' | 'keep' | 'counter';
 
-export interface MergePolicy {
+export interface RingMergePolicy {
   /** Returns whether any address in the range is allocated or not locally owned. */
   isInUse(range: AddressRange): boolean;
   /**
    * Resolves a conflict over a range that is in use locally. If it throws, the merge changes
    * nothing.
    */
-  resolve(conflict: RingConflict): Resolution;
+  resolve(conflict: RingConflict): RingConflictResolution;
   /**
    * Chooses between two entries with the same version and different owners, when no local
    * allocation is affected.
    */
-  breakTie(ours: RingEntry, theirs: RingEntry): Resolution;
+  breakTie(ours: RingEntry, theirs: RingEntry): RingConflictResolution;
 }
 
-export interface MergeResult {
+export interface RingMergeResult {
   readonly entries: readonly RingEntry[];
   readonly seeds: readonly PeerName[];
   /** Whether the received ring changed the local ring. */
@@ -62,7 +62,7 @@ export interface MergeResult {
  * Breaks a tie as Weave Net 2 does: the entry with more free addresses wins, or the local entry if
  * they are equal.
  */
-export function breakTieByFree(ours: RingEntry, theirs: RingEntry): Resolution {
+export function breakTieByFreeCount(ours: RingEntry, theirs: RingEntry): RingConflictResolution {
   return theirs.free > ours.free ? 'take' : 'keep';
 }
 
@@ -70,7 +70,7 @@ export function breakTieByFree(ours: RingEntry, theirs: RingEntry): Resolution {
  * Resolves a conflict between v3 peers when the other owners' votes do not decide it. The newer
  * entry wins, and the lower peer name breaks a tie, so both peers reach the same result.
  */
-export function resolveAmongHealers({ kind, ours, theirs }: RingConflict): Resolution {
+export function resolveV3Conflict({ kind, ours, theirs }: RingConflict): RingConflictResolution {
   return kind === 'same-version' && ours.peer < theirs.peer ? 'counter' : 'take';
 }
 
@@ -100,8 +100,8 @@ export function mergeRings(
   localPeer: PeerName,
   ours: RingState,
   theirs: RingState,
-  policy: MergePolicy,
-): MergeResult {
+  policy: RingMergePolicy,
+): RingMergeResult {
   return new Merge(localPeer, ours, theirs, policy).run();
 }
 
@@ -109,7 +109,7 @@ class Merge {
   readonly #localPeer: PeerName;
   readonly #ours: RingState;
   readonly #theirs: RingState;
-  readonly #policy: MergePolicy;
+  readonly #policy: RingMergePolicy;
   readonly #result: RingEntry[] = [];
   /**
    * The local entry that covers the current position, or null if the previous entry came from the
@@ -119,7 +119,7 @@ class Merge {
   #changed = false;
   #raised = false;
 
-  constructor(localPeer: PeerName, ours: RingState, theirs: RingState, policy: MergePolicy) {
+  constructor(localPeer: PeerName, ours: RingState, theirs: RingState, policy: RingMergePolicy) {
     this.#localPeer = localPeer;
     this.#ours = ours;
     this.#theirs = theirs;
@@ -128,7 +128,7 @@ class Merge {
     this.#cover = ours.entries.at(-1) ?? null;
   }
 
-  run(): MergeResult {
+  run(): RingMergeResult {
     const { entries } = this.#ours;
     let next = 0;
     for (const entry of this.#theirs.entries) {
@@ -164,7 +164,7 @@ class Merge {
       const resolution = this.#policy.resolve(conflict);
       if (resolution === 'keep') return;
       if (resolution === 'counter') {
-        this.#take({ ...theirs, peer: this.#localPeer, version: raise(theirs.version) });
+        this.#take({ ...theirs, peer: this.#localPeer, version: incrementVersion(theirs.version) });
         return;
       }
     }
@@ -182,7 +182,7 @@ class Merge {
       // The peer has a newer version of our own entry, so this host was restored from an older
       // state.
       this.#raised = true;
-      this.#keep({ ...ours, version: raise(theirs.version) });
+      this.#keep({ ...ours, version: incrementVersion(theirs.version) });
       return;
     }
     const tie = theirs.version === ours.version;
@@ -208,7 +208,7 @@ class Merge {
     else if (resolution === 'keep') this.#keep(ours);
     else {
       this.#changed = true;
-      this.#keep({ ...ours, version: raise(theirs.version) });
+      this.#keep({ ...ours, version: incrementVersion(theirs.version) });
     }
   }
 
@@ -241,7 +241,7 @@ class Merge {
     const [first] = this.#result;
     return this.#result.map((entry, i) => {
       const next = (this.#result[i + 1] ?? first ?? entry).token;
-      const most = distance(this.#ours, entry.token, next);
+      const most = ringDistance(this.#ours, entry.token, next);
       return entry.free > most ? { ...entry, free: most } : entry;
     });
   }

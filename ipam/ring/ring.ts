@@ -11,7 +11,7 @@ import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import { type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { RingEntry, RingState } from '../interfaces.js';
-import { type AddressRange, mergeAdjacent, overlaps, sizeOf } from '../space/range.js';
+import { type AddressRange, mergeAdjacent, rangeSize, rangesOverlap } from '../space/range.js';
 
 export const MAX_VERSION = 2 ** 32 - 1;
 /**
@@ -29,7 +29,7 @@ export interface OwnedRange extends AddressRange {
 }
 
 /** Increments a version, saturating at the 32-bit maximum. */
-export function raise(version: number, increment = 1): number {
+export function incrementVersion(version: number, increment = 1): number {
   return Math.min(version + increment, MAX_VERSION);
 }
 
@@ -49,7 +49,10 @@ export function ringId({ start, end, entries, seeds }: RingState): bigint {
 }
 
 /** Returns the owner of an address in the given ring, or UNKNOWN_PEER if the ring is empty. */
-export function ownerIn({ entries }: Pick<RingState, 'entries'>, address: number): PeerName {
+export function findOwnerInRing(
+  { entries }: Pick<RingState, 'entries'>,
+  address: number,
+): PeerName {
   return entries[indexBefore(entries, address)]?.peer ?? UNKNOWN_PEER;
 }
 
@@ -72,7 +75,7 @@ function indexBefore(entries: readonly RingEntry[], address: number): number {
  * Returns the number of addresses from one token to another, wrapping around. Equal tokens span the
  * whole ring.
  */
-export function distance(ring: AddressRange, from: number, to: number): number {
+export function ringDistance(ring: AddressRange, from: number, to: number): number {
   return to > from ? to - from : ring.end - from + (to - ring.start);
 }
 
@@ -97,7 +100,7 @@ export function checkRing({ start, end, entries }: RingState): void {
   if (first.token < start || last.token >= end) fail('Token is out of range');
   for (const [i, { token, free }] of entries.entries()) {
     const next = (entries[i + 1] ?? first).token;
-    const most = distance({ start, end }, token, next);
+    const most = ringDistance({ start, end }, token, next);
     if (free > most) {
       const range = `${formatIpv4(token)}-${formatIpv4(next)}`;
       fail(`Entry ${range} reporting too much free space: ${free} > ${most}`);
@@ -178,7 +181,7 @@ export class Ring {
       split(start, lower, among.slice(0, few));
       split(start + lower, share - lower, among.slice(few));
     };
-    split(this.range.start, sizeOf(this.range), seeds);
+    split(this.range.start, rangeSize(this.range), seeds);
     this.#seeds = seeds;
     this.#replace(entries);
     this.#id = ringId(this.state);
@@ -196,10 +199,10 @@ export class Ring {
     const free = Math.min(end - start, this.#distanceToNext(at, start));
     let next = at + 1;
     if (before.token === start) {
-      this.#entries[at] = { ...before, peer, version: raise(before.version), free };
+      this.#entries[at] = { ...before, peer, version: incrementVersion(before.version), free };
     } else {
-      const kept = distance(this.range, before.token, start);
-      this.#entries[at] = { ...before, version: raise(before.version), free: kept };
+      const kept = ringDistance(this.range, before.token, start);
+      this.#entries[at] = { ...before, version: incrementVersion(before.version), free: kept };
       // A start before the first token is in the wrapped part of the last range.
       next = start < before.token ? 0 : at + 1;
       this.#entries.splice(next, 0, { token: start as Ipv4, peer, version: 0, free });
@@ -209,8 +212,13 @@ export class Ring {
       const entry = this.#entries[next] as RingEntry;
       if (entry.token >= end) break;
       assert.equal(entry.peer, this.#localPeer, 'cannot grant a range that another peer owns');
-      const most = Math.min(entry.free, distance(this.range, entry.token, end));
-      this.#entries[next] = { ...entry, peer, version: raise(entry.version), free: most };
+      const most = Math.min(entry.free, ringDistance(this.range, entry.token, end));
+      this.#entries[next] = {
+        ...entry,
+        peer,
+        version: incrementVersion(entry.version),
+        free: most,
+      };
     }
     this.#placeToken(end === this.range.end ? this.range.start : end);
     this.#replace(this.#entries);
@@ -226,7 +234,7 @@ export class Ring {
     this.#replace(
       this.#entries.map((entry) =>
         entry.peer === from
-          ? { ...entry, peer: to, version: raise(entry.version, increment) }
+          ? { ...entry, peer: to, version: incrementVersion(entry.version, increment) }
           : entry,
       ),
     );
@@ -249,7 +257,7 @@ export class Ring {
       if (!shouldReport(entry.free, parts)) continue;
       const free = parts.reduce((sum, part) => sum + countFree(part), 0);
       if (free === entry.free) continue;
-      this.#entries[i] = { ...entry, free, version: raise(entry.version) };
+      this.#entries[i] = { ...entry, free, version: incrementVersion(entry.version) };
       changed = true;
     }
     if (changed) this.#replace(this.#entries);
@@ -257,7 +265,7 @@ export class Ring {
   }
 
   ownerOf(address: number): PeerName {
-    return ownerIn({ entries: this.#entries }, address);
+    return findOwnerInRing({ entries: this.#entries }, address);
   }
 
   /** Returns the range owners, ordered by their first token. */
@@ -296,7 +304,7 @@ export class Ring {
     const sums = new Map<PeerName, number>();
     for (const [i, { peer, free }] of this.#entries.entries()) {
       if (peer === this.#localPeer || free === 0) continue;
-      if (!this.#partsOf(i).some((part) => overlaps(part, range))) continue;
+      if (!this.#partsOf(i).some((part) => rangesOverlap(part, range))) continue;
       sums.set(peer, (sums.get(peer) ?? 0) + free);
     }
     return sums;
@@ -345,7 +353,7 @@ export class Ring {
 
   #distanceToNext(index: number, from: number): number {
     const next = this.#entries[(index + 1) % this.#entries.length] as RingEntry;
-    return distance(this.range, from, next.token);
+    return ringDistance(this.range, from, next.token);
   }
 
   /**

@@ -5,7 +5,7 @@
  */
 import { type Cidr, formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import { ANONYMOUS_IDENT, type IpamSnapshot, type OwnedAddresses } from '../interfaces.js';
-import { type AddressRange, contains, mergeAdjacent } from './range.js';
+import { type AddressRange, mergeAdjacent, rangeContains } from './range.js';
 import { inRanges } from './space.js';
 
 type StoredHolding = IpamSnapshot['owned'][number];
@@ -17,7 +17,7 @@ interface Holding {
   stored: StoredHolding | null;
 }
 
-export class OwnedTable {
+export class AllocationTable {
   /** Allocations by identifier. BOUNDED by the number of addresses requested on this host. */
   readonly #holdings = new Map<string, Holding>();
   /** Reverse index from address to identifier. */
@@ -64,7 +64,7 @@ export class OwnedTable {
       this.#anycast.add(cidr.address);
       return;
     }
-    if (contains(this.#universe, cidr.address)) return;
+    if (rangeContains(this.#universe, cidr.address)) return;
     this.#outside.add(cidr.address);
     this.#strays = null;
   }
@@ -96,7 +96,7 @@ export class OwnedTable {
 
   /** Returns the identifier's first address within the range. */
   find(ident: string, range: AddressRange): Cidr | undefined {
-    return this.cidrsOf(ident).find(({ address }) => contains(range, address));
+    return this.cidrsOf(ident).find(({ address }) => rangeContains(range, address));
   }
 
   cidrOf(address: Ipv4): Cidr | undefined {
@@ -157,7 +157,7 @@ export class OwnedTable {
   }
 
   /** Clears an address's stranded state after its range has become locally owned. */
-  land(address: Ipv4): void {
+  unstrand(address: Ipv4): void {
     this.#stranded.delete(address);
     this.#strays = null;
     this.#touch(address);

@@ -3,7 +3,7 @@
  * 255.255.255.255 without wrapping. Source: docs/reference/ipam.md 2.1.
  */
 import { RequestError } from '../../core/errors.js';
-import { reservedPart } from '../../core/host-cidr.js';
+import { describeReservedOverlap } from '../../core/host-cidr.js';
 import {
   type Cidr,
   formatCidr,
@@ -25,7 +25,7 @@ export interface AddressRange {
   readonly end: number;
 }
 
-export function sizeOf(range: AddressRange): number {
+export function rangeSize(range: AddressRange): number {
   return range.end - range.start;
 }
 
@@ -34,17 +34,17 @@ export function cidrSize(cidr: Cidr): number {
 }
 
 /** Returns the range of the CIDR's size that starts at its address. Host bits are not masked. */
-export function rangeOf(cidr: Cidr): AddressRange {
+export function cidrToRange(cidr: Cidr): AddressRange {
   return { start: cidr.address, end: cidr.address + cidrSize(cidr) };
 }
 
 /** Returns the CIDR's range without the network and broadcast addresses. */
-export function hostRangeOf(cidr: Cidr): AddressRange {
-  const { start, end } = rangeOf(cidr);
+export function cidrToHostRange(cidr: Cidr): AddressRange {
+  const { start, end } = cidrToRange(cidr);
   return { start: start + 1, end: Math.max(start + 1, end - 1) };
 }
 
-export function contains(range: AddressRange, address: number): boolean {
+export function rangeContains(range: AddressRange, address: number): boolean {
   return address >= range.start && address < range.end;
 }
 
@@ -52,7 +52,7 @@ export function isSameRange(a: AddressRange, b: AddressRange): boolean {
   return a.start === b.start && a.end === b.end;
 }
 
-export function overlaps(a: AddressRange, b: AddressRange): boolean {
+export function rangesOverlap(a: AddressRange, b: AddressRange): boolean {
   return a.start < b.end && b.start < a.end;
 }
 
@@ -63,7 +63,7 @@ export function formatRange(range: AddressRange): string {
 
 /** Formats a range as a CIDR if its size is a power of two, and as `first-last` otherwise. */
 export function formatRangeAsCidr(range: AddressRange): string {
-  const bits = Math.log2(sizeOf(range));
+  const bits = Math.log2(rangeSize(range));
   if (!Number.isInteger(bits)) return formatRange(range);
   return formatCidr({ address: range.start as Ipv4, prefixLength: 32 - bits });
 }
@@ -84,7 +84,7 @@ export function parseSubnet(text: string): Cidr {
     new RequestError('ipam-subnet-invalid', `invalid subnet - ${why}: ${text.slice(0, 64)}`);
   if (cidrSize(cidr) < MIN_SUBNET_ADDRESSES) throw invalid('smaller than minimum size 4');
   if (!isSubnet(cidr)) throw invalid('bits after network prefix are not all zero');
-  const reserved = reservedPart(toCidr(cidr));
+  const reserved = describeReservedOverlap(toCidr(cidr));
   if (reserved !== null) throw invalid(`${reserved}; choose a network like 10.32.0.0/12`);
   return cidr;
 }
@@ -95,7 +95,7 @@ function powerBelow(value: number): number {
 
 /** Returns the largest CIDR-aligned block within a range. */
 export function largestBlock(range: AddressRange): AddressRange {
-  const size = sizeOf(range);
+  const size = rangeSize(range);
   const most = powerBelow(size);
   const past = range.start % most;
   const rest = size - most;

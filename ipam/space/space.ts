@@ -6,15 +6,15 @@ import { strict as assert } from 'node:assert';
 import type { Ipv4 } from '../../core/ipv4.js';
 import {
   type AddressRange,
-  contains,
   largestBlock,
   mergeAdjacent,
-  overlaps,
-  sizeOf,
+  rangeContains,
+  rangeSize,
+  rangesOverlap,
 } from './range.js';
 import { RangeSet } from './range-set.js';
 
-export class Space {
+export class LocalAddressSpace {
   readonly #owned = new RangeSet();
   readonly #free = new RangeSet();
   readonly #maxResting: number;
@@ -64,7 +64,7 @@ export class Space {
 
   /** Returns whether any address in the range is allocated or not locally owned. */
   isInUse(range: AddressRange): boolean {
-    return this.#free.countWithin(range) !== sizeOf(range);
+    return this.#free.countWithin(range) !== rangeSize(range);
   }
 
   /** Returns the free parts of a range, in ascending order. */
@@ -102,9 +102,9 @@ export class Space {
    * free. Returns the ranges that were lost, including any allocated addresses in them.
    */
   setOwned(ranges: readonly AddressRange[]): AddressRange[] {
-    const next = mergeAdjacent(ranges.filter((range) => sizeOf(range) > 0));
-    const lost = subtract(this.#owned.ranges, next);
-    const gained = subtract(next, this.#owned.ranges);
+    const next = mergeAdjacent(ranges.filter((range) => rangeSize(range) > 0));
+    const lost = subtractRanges(this.#owned.ranges, next);
+    const gained = subtractRanges(next, this.#owned.ranges);
     for (const range of lost) {
       this.#owned.remove(range);
       this.#free.remove(range);
@@ -138,7 +138,7 @@ export class Space {
 
   #firstFreed(range: AddressRange): Ipv4 | null {
     for (const address of this.#resting) {
-      if (contains(range, address) && this.#free.has(address)) return address as Ipv4;
+      if (rangeContains(range, address) && this.#free.has(address)) return address as Ipv4;
     }
     return null;
   }
@@ -172,17 +172,17 @@ export class Space {
   donate(range: AddressRange, useful: AddressRange = range): AddressRange | null {
     let best: AddressRange | null = null;
     for (const chunk of this.#free.within(range)) {
-      if (best !== null && sizeOf(chunk) < sizeOf(best)) continue;
+      if (best !== null && rangeSize(chunk) < rangeSize(best)) continue;
       const block = largestBlock(chunk);
-      if (!overlaps(block, useful)) continue;
-      if (best === null || sizeOf(block) >= sizeOf(best)) best = block;
+      if (!rangesOverlap(block, useful)) continue;
+      if (best === null || rangeSize(block) >= rangeSize(best)) best = block;
     }
     if (best === null) return null;
     // Round up. Otherwise a single allocated address would shrink the donation from a half to a
     // quarter.
     const half = Math.ceil(this.#free.countWithin(range) / 2);
-    if (sizeOf(best) > half) {
-      best = { start: best.start + Math.floor(sizeOf(best) / 2), end: best.end };
+    if (rangeSize(best) > half) {
+      best = { start: best.start + Math.floor(rangeSize(best) / 2), end: best.end };
     }
     this.remove(best);
     return best;
@@ -204,7 +204,7 @@ export class Space {
       const start = address - (address % size);
       const block = { start, end: start + size };
       if (this.#free.countWithin(block) !== size) break;
-      if (excluded.some((range) => overlaps(range, block))) break;
+      if (excluded.some((range) => rangesOverlap(range, block))) break;
       best = block;
     }
     this.remove(best);
@@ -220,7 +220,7 @@ export class Space {
 }
 
 /** Returns the addresses in `from` that are not in `removed`. */
-export function subtract(
+export function subtractRanges(
   from: readonly AddressRange[],
   removed: readonly AddressRange[],
 ): AddressRange[] {
@@ -232,5 +232,5 @@ export function subtract(
 
 /** Returns whether an address is in any of the ranges. */
 export function inRanges(ranges: readonly AddressRange[], address: number): boolean {
-  return ranges.some((range) => contains(range, address));
+  return ranges.some((range) => rangeContains(range, address));
 }

@@ -16,7 +16,7 @@ const CALL_TIMEOUT_MS = 30_000;
 const statusSchema = z.object({ code: z.number().optional(), message: z.string().optional() });
 
 /** An error response from the API server, or an ERROR event in a watch. */
-export class ApiFailure extends WeaveError {
+export class KubernetesApiError extends WeaveError {
   /** The HTTP status code, or 0 if there was none. */
   readonly status: number;
 
@@ -26,22 +26,22 @@ export class ApiFailure extends WeaveError {
   }
 
   /** Converts the `Status` object of a watch ERROR event into an error. */
-  static of(object: unknown): ApiFailure {
+  static of(object: unknown): KubernetesApiError {
     const status = statusSchema.safeParse(object).data;
-    return new ApiFailure(status?.code ?? 0, status?.message ?? 'the watch failed');
+    return new KubernetesApiError(status?.code ?? 0, status?.message ?? 'the watch failed');
   }
 }
 
 class StaleConnection extends Error {}
 
-export interface ApiCall {
+export interface KubernetesApiRequest {
   readonly method: 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
   /** The URL path, such as `/api/v1/pods`. */
   readonly path: string;
   /**
    * The RBAC permission that the request needs, such as `list nodes`. It is used in error messages.
    */
-  readonly right: string;
+  readonly permission: string;
   readonly query?: URLSearchParams;
   readonly body?: { readonly type: string; readonly value: unknown };
   /** Timeout for the whole request, including reading the response body. */
@@ -49,7 +49,7 @@ export interface ApiCall {
   readonly signal?: AbortSignal;
 }
 
-export class ApiClient {
+export class KubernetesClient {
   readonly #access: ApiAccess;
   #agent: { readonly ca: string | undefined; readonly agent: PlainAgent | TlsAgent } | null = null;
 
@@ -68,17 +68,17 @@ export class ApiClient {
 
   /**
    * Sends a request and returns the parsed JSON body.
-   * @throws {ApiFailure} If the status is not 2xx. Connection errors are passed through.
+   * @throws {KubernetesApiError} If the status is not 2xx. Connection errors are passed through.
    */
-  async json(call: ApiCall): Promise<unknown> {
+  async json(call: KubernetesApiRequest): Promise<unknown> {
     return JSON.parse(await readBody(await this.open(call)));
   }
 
   /**
    * Sends a request and returns the response, whose body the caller must read.
-   * @throws {ApiFailure} If the status is not 2xx. Connection errors are passed through.
+   * @throws {KubernetesApiError} If the status is not 2xx. Connection errors are passed through.
    */
-  async open(call: ApiCall): Promise<IncomingMessage> {
+  async open(call: KubernetesApiRequest): Promise<IncomingMessage> {
     let response: IncomingMessage;
     try {
       response = await this.#send(call);
@@ -91,10 +91,13 @@ export class ApiClient {
     response.socket.setKeepAlive(true, 15_000);
     const status = response.statusCode ?? 0;
     if (status >= 200 && status < 300) return response;
-    throw new ApiFailure(status, failureText(status, call.right, await readBody(response)));
+    throw new KubernetesApiError(
+      status,
+      failureText(status, call.permission, await readBody(response)),
+    );
   }
 
-  #send(call: ApiCall): Promise<IncomingMessage> {
+  #send(call: KubernetesApiRequest): Promise<IncomingMessage> {
     const { server, token } = this.#access;
     const bearer = token();
     const request = server.protocol === 'https:' ? httpsRequest : httpRequest;

@@ -11,14 +11,14 @@ const API_UID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
  * of the mirror annotation. Any user who can create pods can forge that annotation, so it is
  * ignored if it looks like another pod's UID or `NAMESPACE/NAME`.
  */
-export function runtimeUidOf(uid: string, annotation: unknown): string {
+export function podRuntimeUid(uid: string, annotation: unknown): string {
   const isStatic =
     typeof annotation === 'string' && !API_UID.test(annotation) && !annotation.includes('/');
   return isStatic ? annotation : uid;
 }
 
 /** The schema of `status.conditions`. */
-export const conditions = z
+export const conditionsSchema = z
   .array(
     z.object({
       type: z.string(),

@@ -140,7 +140,7 @@ export class Reflector {
    * Handles a resource type that the cluster does not have. It is treated as an empty list and
    * polled until it is installed.
    */
-  handleAbsence(nowMs: number): void {
+  handleMissingKind(nowMs: number): void {
     this.#pages = [];
     this.#failedLists = 0;
     this.#brokenWatches = 0;

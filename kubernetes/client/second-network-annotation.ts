@@ -43,7 +43,7 @@ export const connectedCondition = (interfaces: readonly PodInterface[]): PodCond
  * Builds the condition for a pod that could not be connected. `problem` is shown to the pod's
  * owner.
  */
-export const refusedCondition = (problem: string): PodCondition => ({
+export const notConnectedCondition = (problem: string): PodCondition => ({
   type: POD_NETWORK,
   status: 'False',
   reason: 'NotConnected',
@@ -54,7 +54,7 @@ export const refusedCondition = (problem: string): PodCondition => ({
  * Returns the interfaces listed in a pod's condition. The result is empty if the pod is not
  * connected or the condition is malformed.
  */
-export function interfacesIn(conditions: readonly PodCondition[]): readonly PodInterface[] {
+export function parsePodInterfaces(conditions: readonly PodCondition[]): readonly PodInterface[] {
   const condition = conditions.find(({ type }) => type === POD_NETWORK);
   if (condition?.status !== 'True') return [];
   try {

@@ -22,17 +22,17 @@ import {
   type Annotations,
   type ClusterPeer,
   type ClusterRecord,
-  gonePeers,
-  readRecord,
-  withoutFormer,
+  decodeClusterRecord,
+  encodeClusterRecord,
+  reclaimablePeers,
+  withoutFormerPeer,
   withoutPeer,
-  withoutTaker,
+  withoutReclaimMarker,
   withPeer,
-  withTaker,
-  writeRecord,
+  withReclaimMarker,
 } from './cluster-record.js';
 
-export interface StoredRecord {
+export interface StoredClusterRecord {
   readonly annotations: Annotations;
   readonly resourceVersion: string;
   /** The ConfigMap's UID, which changes if the ConfigMap is deleted and recreated. */
@@ -100,8 +100,13 @@ export class AddressReclaim {
   #state: State;
   /** The names of the cluster's nodes, or null until they have been listed. */
   #nodes: ReadonlySet<string> | null = null;
-  #stored: StoredRecord | null = null;
-  #record: ClusterRecord = { peers: [], takers: new Map(), former: new Map(), isEncrypted: false };
+  #stored: StoredClusterRecord | null = null;
+  #record: ClusterRecord = {
+    peers: [],
+    reclaimers: new Map(),
+    former: new Map(),
+    isEncrypted: false,
+  };
   /** The node whose deletion the API server has just confirmed. */
   #confirmed: string | null = null;
   /** The peer whose ranges the local router has reclaimed. It may still be listed in the record. */
@@ -145,7 +150,7 @@ export class AddressReclaim {
    * A description of a peer name conflict that would cause duplicate pod addresses, or null if
    * there is none.
    */
-  get clash(): string | null {
+  get nameConflict(): string | null {
     return this.#nameConflict;
   }
 
@@ -190,11 +195,11 @@ export class AddressReclaim {
   }
 
   /** Handles the result of a read or write. `stored` is null if the ConfigMap does not exist. */
-  handleRecord(stored: StoredRecord | null, nowMs: number): void {
+  handleRecord(stored: StoredClusterRecord | null, nowMs: number): void {
     this.#stored = stored;
     this.#confirmed = null;
     try {
-      this.#record = readRecord(stored?.annotations ?? {});
+      this.#record = decodeClusterRecord(stored?.annotations ?? {});
     } catch {
       this.#idle(
         'the peer list in the weave-net ConfigMap is corrupt; delete the ConfigMap',
@@ -237,7 +242,7 @@ export class AddressReclaim {
   /** Records that a former peer has no ranges left, and drops it from the list of former peers. */
   handleCleared(): void {
     const { action } = this.#state as { action: AddressReclaimAction };
-    if (action.kind === 'clear') this.#write(withoutFormer(this.#record, action.peer));
+    if (action.kind === 'clear') this.#write(withoutFormerPeer(this.#record, action.peer));
   }
 
   /** Handles a failed action by scheduling a retry. `reason` is reported as the current problem. */
@@ -289,9 +294,9 @@ export class AddressReclaim {
       const returned = this.#findReappeared(nodes);
       // If we already reclaimed the ranges and only the final write failed, remove the entry.
       // Otherwise just withdraw our marker.
-      const without = returned?.peer === this.#removed ? withoutPeer : withoutTaker;
+      const without = returned?.peer === this.#removed ? withoutPeer : withoutReclaimMarker;
       if (returned !== undefined) this.#write(without(this.#record, returned.peer));
-      else this.#removeNext(gonePeers(this.#record, self, nodes), nowMs);
+      else this.#removeNext(reclaimablePeers(this.#record, self, nodes), nowMs);
     }
   }
 
@@ -306,7 +311,7 @@ export class AddressReclaim {
       if (!listedPeers.has(peer)) this.#refusedMs.delete(peer);
     const refusedMs = ({ peer }: ClusterPeer): number => this.#refusedMs.get(peer) ?? 0;
     for (const { peer, node } of [...gone].sort((a, b) => refusedMs(a) - refusedMs(b))) {
-      const reclaimer = this.#record.takers.get(peer);
+      const reclaimer = this.#record.reclaimers.get(peer);
       const hasOurMarker = reclaimer === this.self.peer;
       if (
         !hasOurMarker &&
@@ -324,7 +329,7 @@ export class AddressReclaim {
             ? { kind: 'look-up', node }
             : hasOurMarker
               ? { kind: 'remove', peer, node }
-              : this.#writeAction(withTaker(this.#record, peer, this.self.peer));
+              : this.#writeAction(withReclaimMarker(this.#record, peer, this.self.peer));
       this.#state = { kind: 'ready', action };
       return;
     }
@@ -355,13 +360,13 @@ export class AddressReclaim {
   }
 
   #writeAction(record: ClusterRecord): AddressReclaimAction {
-    const annotations = writeRecord(this.#stored?.annotations ?? {}, record);
+    const annotations = encodeClusterRecord(this.#stored?.annotations ?? {}, record);
     const resourceVersion = this.#stored?.resourceVersion ?? null;
     return { kind: 'write', annotations, resourceVersion };
   }
 
   #hasBegun(node: string): boolean {
-    const { peers, takers } = this.#record;
+    const { peers, reclaimers: takers } = this.#record;
     return peers.some((one) => one.node === node && takers.get(one.peer) === this.self.peer);
   }
 
@@ -372,7 +377,7 @@ export class AddressReclaim {
    */
   #findReappeared(nodes: ReadonlySet<string>): ClusterPeer | undefined {
     return this.#record.peers.find(({ peer, node }) => {
-      const hasOurMarker = this.#record.takers.get(peer) === this.self.peer;
+      const hasOurMarker = this.#record.reclaimers.get(peer) === this.self.peer;
       return hasOurMarker && node !== this.self.node && nodes.has(node);
     });
   }

@@ -5,9 +5,9 @@
  */
 import { z } from 'zod';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
-import { type ApiClient, ApiFailure } from '../client/client.js';
+import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import type { PasswordSecret } from '../options.js';
-import type { StoredRecord } from './address-reclaim.js';
+import type { StoredClusterRecord } from './address-reclaim.js';
 import type { Annotations } from './cluster-record.js';
 import type { SecretState, StoredPassword } from './mesh-password.js';
 
@@ -51,18 +51,18 @@ const secretPath = (namespace: string, name: string): string =>
   `/api/v1/namespaces/${encodeURIComponent(namespace)}/secrets/${encodeURIComponent(name)}`;
 
 export class ClusterApi {
-  readonly #client: ApiClient;
+  readonly #client: KubernetesClient;
   /** The ConfigMap as it was last read or written. */
   #configMap: ConfigMap | null = null;
   #secret: z.infer<typeof secretSchema> | null = null;
 
-  constructor(client: ApiClient) {
+  constructor(client: KubernetesClient) {
     this.#client = client;
   }
 
   /**
    * Clears the node's NetworkUnavailable condition and publishes its bridge address.
-   * @throws {ApiFailure} If the request is rejected. Connection errors are passed through.
+   * @throws {KubernetesApiError} If the request is rejected. Connection errors are passed through.
    */
   async networkAvailable(nodeName: string, bridgeAddress: string): Promise<void> {
     const now = new Date().toISOString().replace(/\.\d+Z$/, 'Z');
@@ -77,7 +77,7 @@ export class ClusterApi {
     await this.#client.json({
       method: 'PATCH',
       path: `${NODES_PATH}/${encodeURIComponent(nodeName)}/status`,
-      right: 'patch nodes/status',
+      permission: 'patch nodes/status',
       body: {
         type: 'application/strategic-merge-patch+json',
         value: {
@@ -95,7 +95,7 @@ export class ClusterApi {
   async nodeExists(name: string): Promise<boolean> {
     const path = `${NODES_PATH}/${encodeURIComponent(name)}`;
     const found = await orNull(404, () =>
-      this.#client.json({ method: 'GET', path, right: 'get nodes' }),
+      this.#client.json({ method: 'GET', path, permission: 'get nodes' }),
     );
     return found !== null;
   }
@@ -107,7 +107,9 @@ export class ClusterApi {
   async clusterId(): Promise<string | null> {
     const path = `/api/v1/namespaces/${NAMESPACE}`;
     const right = 'get namespaces';
-    const found = await orNull(404, () => this.#client.json({ method: 'GET', path, right }));
+    const found = await orNull(404, () =>
+      this.#client.json({ method: 'GET', path, permission: right }),
+    );
     return found === null ? null : namespaceSchema.parse(found).metadata.uid;
   }
 
@@ -118,7 +120,9 @@ export class ClusterApi {
   async serviceRanges(): Promise<readonly string[]> {
     const path = '/apis/networking.k8s.io/v1/servicecidrs';
     const right = 'list servicecidrs';
-    const found = await orNull(404, () => this.#client.json({ method: 'GET', path, right }));
+    const found = await orNull(404, () =>
+      this.#client.json({ method: 'GET', path, permission: right }),
+    );
     const items = found === null ? [] : serviceRangesSchema.parse(found).items;
     return items.flatMap(({ spec }) => spec.cidrs);
   }
@@ -134,7 +138,7 @@ export class ClusterApi {
         labelSelector: POD_LABEL,
         fieldSelector: `spec.nodeName=${nodeName}`,
       }),
-      right: 'list pods',
+      permission: 'list pods',
       timeoutMs: PODS_TIMEOUT_MS,
     });
     const { items } = podsSchema.parse(value);
@@ -143,16 +147,18 @@ export class ClusterApi {
   }
 
   /** Reads the cluster record. Returns null if its ConfigMap does not exist. */
-  async readRecord(): Promise<StoredRecord | null> {
+  async readRecord(): Promise<StoredClusterRecord | null> {
     const right = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
     const path = CONFIG_MAP_PATH;
-    const value = await orNull(404, () => this.#client.json({ method: 'GET', path, right }));
+    const value = await orNull(404, () =>
+      this.#client.json({ method: 'GET', path, permission: right }),
+    );
     this.#configMap = null;
     return value === null ? null : this.#cacheConfigMap(value);
   }
 
   /** Writes the cluster record. Returns null if the record has changed since it was read. */
-  async writeRecord(annotations: Annotations): Promise<StoredRecord | null> {
+  async writeRecord(annotations: Annotations): Promise<StoredClusterRecord | null> {
     const value = await this.#write(annotations);
     return value === null ? null : this.#cacheConfigMap(value);
   }
@@ -164,7 +170,7 @@ export class ClusterApi {
       const value = { apiVersion: 'v1', kind: 'ConfigMap', metadata };
       const right = `create configmaps in ${NAMESPACE}`;
       const body = { type: JSON_TYPE, value };
-      const call = { method: 'POST', path: CONFIG_MAPS_PATH, right, body } as const;
+      const call = { method: 'POST', path: CONFIG_MAPS_PATH, permission: right, body } as const;
       return await orNull(409, () => this.#client.json(call));
     }
     const value = { ...old, metadata: { ...old.metadata, annotations } };
@@ -172,7 +178,7 @@ export class ClusterApi {
     const call = {
       method: 'PUT',
       path: CONFIG_MAP_PATH,
-      right,
+      permission: right,
       body: { type: JSON_TYPE, value },
     } as const;
     // A 404 is also a conflict: it means that the ConfigMap was deleted after we read it.
@@ -209,7 +215,9 @@ export class ClusterApi {
   async #readSecret({ namespace, name }: PasswordSecret): Promise<Record<string, string> | null> {
     const right = `get secrets/${name} in ${namespace}`;
     const path = secretPath(namespace, name);
-    const value = await orNull(404, () => this.#client.json({ method: 'GET', path, right }));
+    const value = await orNull(404, () =>
+      this.#client.json({ method: 'GET', path, permission: right }),
+    );
     if (value === null) return null;
     this.#secret = secretSchema.parse(value);
     return this.#secret.data ?? {};
@@ -225,13 +233,13 @@ export class ClusterApi {
     const call = {
       method: 'PUT',
       path: secretPath(namespace, name),
-      right: `update secrets/${name} in ${namespace}`,
+      permission: `update secrets/${name} in ${namespace}`,
       body: { type: JSON_TYPE, value: { ...old, data } },
     } as const;
     return (await orNull(409, () => this.#client.json(call))) !== null;
   }
 
-  #cacheConfigMap(value: unknown): StoredRecord {
+  #cacheConfigMap(value: unknown): StoredClusterRecord {
     this.#configMap = configMapSchema.parse(value);
     const { resourceVersion, uid, annotations } = this.#configMap.metadata;
     return { resourceVersion, uid, annotations: annotations ?? {} };
@@ -242,7 +250,7 @@ async function orNull<T>(status: number, call: () => Promise<T>): Promise<T | nu
   try {
     return await call();
   } catch (error) {
-    if (error instanceof ApiFailure && error.status === status) return null;
+    if (error instanceof KubernetesApiError && error.status === status) return null;
     throw error;
   }
 }

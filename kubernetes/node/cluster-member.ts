@@ -9,7 +9,7 @@
  */
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
-import type { FollowedKind } from '../client/follower.js';
+import type { WatchedResource } from '../client/resource-watcher.js';
 import { AddressReclaim, type AddressReclaimAction } from './address-reclaim.js';
 import { type ClusterApi, NODES_PATH } from './cluster-api.js';
 import { NodeList, type NodeState } from './node-list.js';
@@ -22,7 +22,7 @@ export interface ClusterMemberOptions {
    * Whether the router connects to the cluster's nodes. If false, its peers are configured
    * explicitly.
    */
-  readonly followsNodes: boolean;
+  readonly connectsToNodes: boolean;
   /**
    * Additional peers for the router to dial, such as the nodes of another cluster on the same
    * network.
@@ -53,7 +53,7 @@ export class ClusterMember {
   readonly #deps: ClusterMemberDeps;
   readonly #nodes: NodeList;
   /** The resource kinds to watch. The watch must be started before `peers` is called. */
-  readonly kinds: readonly FollowedKind[];
+  readonly kinds: readonly WatchedResource[];
   /** The running router, or null if it is stopped. */
   #router: RouterPeers | null = null;
   #reclaim: AddressReclaim | null = null;
@@ -90,7 +90,7 @@ export class ClusterMember {
    * there is none.
    */
   clash(): string | null {
-    return this.#reclaim?.clash ?? null;
+    return this.#reclaim?.nameConflict ?? null;
   }
 
   /** Returns the state of this node's Node object, or undefined if there is none. */
@@ -173,7 +173,7 @@ export class ClusterMember {
   }
 
   /** Removes the peers of deleted nodes from the mesh, if this node is responsible for doing so. */
-  async removeGone(members: RouterMembers): Promise<void> {
+  async removeDeletedNodes(members: RouterMembers): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;
     const [gone, reclaim] = [this.#deleted, this.#reclaim];
@@ -207,7 +207,7 @@ export class ClusterMember {
   }
 
   #scheduleTargetUpdate(delayMs: number): void {
-    if (!this.#options.followsNodes || this.#targetsTimer !== undefined) return;
+    if (!this.#options.connectsToNodes || this.#targetsTimer !== undefined) return;
     this.#targetsTimer = setTimeout(() => {
       this.#targetsTimer = undefined;
       void this.#updateTargets();

@@ -23,7 +23,7 @@ export interface ClusterPeer {
 export interface ClusterRecord {
   readonly peers: readonly ClusterPeer[];
   /** Maps each deleted peer to the peer that is reclaiming its address ranges. */
-  readonly takers: ReadonlyMap<string, string>;
+  readonly reclaimers: ReadonlyMap<string, string>;
   /**
    * Maps recently removed peers to their node names, oldest first. These peers are checked again
    * later, because a host that was down may know of more ranges that they owned, or they may have
@@ -57,7 +57,7 @@ const markerKey = (peer: string): string => PREFIX + peer.replace(/[^A-Za-z0-9\-
  * Parses the cluster record from the ConfigMap's annotations.
  * @throws {SyntaxError | z.ZodError} If the peer list is corrupt.
  */
-export function readRecord(annotations: Annotations): ClusterRecord {
+export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
   const text = annotations[PEERS] ?? '{"Peers":[]}';
   const { Peers } = peersSchema.parse(JSON.parse(text));
   const peers = (Peers ?? []).map(({ PeerName, NodeName }) => ({ peer: PeerName, node: NodeName }));
@@ -73,7 +73,7 @@ export function readRecord(annotations: Annotations): ClusterRecord {
   for (const { peer } of peers) former.delete(peer);
   return {
     peers,
-    takers,
+    reclaimers: takers,
     former,
     isEncrypted: ENCRYPTED in annotations,
   };
@@ -83,12 +83,12 @@ export function readRecord(annotations: Annotations): ClusterRecord {
  * Encodes the cluster record as annotations. Stale reclaim markers are dropped, and unrelated
  * annotations are kept.
  */
-export function writeRecord(annotations: Annotations, record: ClusterRecord): Annotations {
+export function encodeClusterRecord(annotations: Annotations, record: ClusterRecord): Annotations {
   const kept = Object.entries(annotations).filter(
     ([key]) => !key.startsWith(PREFIX) && key !== FORMER,
   );
   const list = record.peers.map(({ peer, node }) => ({ PeerName: peer, NodeName: node }));
-  const markers = [...record.takers].map(([peer, reclaimer]): [string, string] => [
+  const markers = [...record.reclaimers].map(([peer, reclaimer]): [string, string] => [
     markerKey(peer),
     reclaimer,
   ]);
@@ -105,13 +105,13 @@ export const withPeer = (record: ClusterRecord, { peer, node }: ClusterPeer): Cl
   former: new Map([...record.former].filter(([one]) => one !== peer)),
 });
 
-export const withTaker = (
+export const withReclaimMarker = (
   record: ClusterRecord,
   removedPeer: string,
   reclaimer: string,
 ): ClusterRecord => ({
   ...record,
-  takers: new Map([...record.takers, [removedPeer, reclaimer]]),
+  reclaimers: new Map([...record.reclaimers, [removedPeer, reclaimer]]),
 });
 
 /**
@@ -120,16 +120,16 @@ export const withTaker = (
  */
 export function withoutPeer(record: ClusterRecord, removedPeer: string): ClusterRecord {
   const peers = record.peers.filter(({ peer }) => peer !== removedPeer);
-  const takers = [...record.takers].filter(
+  const takers = [...record.reclaimers].filter(
     ([peer, reclaimer]) => peer !== removedPeer && reclaimer !== removedPeer,
   );
   const left = record.peers.filter(({ peer }) => peer === removedPeer);
   const former = [...record.former, ...left.map(({ peer, node }) => [peer, node] as const)];
-  return { ...record, peers, takers: new Map(takers), former: new Map(former) };
+  return { ...record, peers, reclaimers: new Map(takers), former: new Map(former) };
 }
 
 /** Drops a former peer from the record, once its leftover ranges have been reclaimed. */
-export function withoutFormer(record: ClusterRecord, removedPeer: string): ClusterRecord {
+export function withoutFormerPeer(record: ClusterRecord, removedPeer: string): ClusterRecord {
   return {
     ...record,
     former: new Map([...record.former].filter(([peer]) => peer !== removedPeer)),
@@ -137,16 +137,16 @@ export function withoutFormer(record: ClusterRecord, removedPeer: string): Clust
 }
 
 /** Removes the reclaim marker for a peer, so that another node can reclaim its ranges. */
-export function withoutTaker(record: ClusterRecord, removedPeer: string): ClusterRecord {
-  const takers = [...record.takers].filter(([peer]) => peer !== removedPeer);
-  return { ...record, takers: new Map(takers) };
+export function withoutReclaimMarker(record: ClusterRecord, removedPeer: string): ClusterRecord {
+  const takers = [...record.reclaimers].filter(([peer]) => peer !== removedPeer);
+  return { ...record, reclaimers: new Map(takers) };
 }
 
 /**
  * Returns the peers whose ranges can be reclaimed: peers on deleted nodes, and previous peer names
  * of this node. Only a node itself can tell that its peer name has changed.
  */
-export function gonePeers(
+export function reclaimablePeers(
   record: ClusterRecord,
   self: ClusterPeer,
   nodes: ReadonlySet<string>,

@@ -17,7 +17,7 @@ const configSchema = z.looseObject({
   plugins: z.array(z.looseObject({ type: z.string() })).optional(),
 });
 
-export interface ConfigFile {
+export interface CniConfigFile {
   readonly name: string;
   readonly text: string;
 }
@@ -26,7 +26,7 @@ export interface ConfigFile {
  * Returns the name of the configuration file that takes precedence over ours, or null if there is
  * none.
  */
-export function overrulingConfig(files: readonly ConfigFile[]): string | null {
+export function findOverridingCniConfig(files: readonly CniConfigFile[]): string | null {
   for (const { name, text } of filesBefore(files)) {
     const type = firstPlugin(text);
     if (type === null) continue;
@@ -42,16 +42,16 @@ export function overrulingConfig(files: readonly ConfigFile[]): string | null {
  * Returns the name of the first invalid file that sorts before ours, or null if there is none. Such
  * a file stops containerd from loading any later file.
  */
-export const invalidConfig = (files: readonly ConfigFile[]): string | null =>
+export const findInvalidCniConfig = (files: readonly CniConfigFile[]): string | null =>
   filesBefore(files).find(({ text }) => firstPlugin(text) === null)?.name ?? null;
 
-const filesBefore = (files: readonly ConfigFile[]): ConfigFile[] =>
+const filesBefore = (files: readonly CniConfigFile[]): CniConfigFile[] =>
   files
     .filter(({ name }) => CONFIG_NAME.test(name) && name < CONFLIST_FILE)
     .sort((a, b) => (a.name < b.name ? -1 : 1));
 
 /** Reports whether any CNI configuration uses Multus, which can give pods additional networks. */
-export const usesMultus = (files: readonly ConfigFile[]): boolean =>
+export const usesMultus = (files: readonly CniConfigFile[]): boolean =>
   files.some(({ name, text }) => CONFIG_NAME.test(name) && /^multus/.test(firstPlugin(text) ?? ''));
 
 /**
@@ -59,8 +59,8 @@ export const usesMultus = (files: readonly ConfigFile[]): boolean =>
  * Cilium renames all other CNI configuration files.
  * Source: cilium daemon/cmd/cni/config.go.
  */
-export function multusFault(files: readonly ConfigFile[]): string | null {
-  const wasMultus = ({ name, text }: ConfigFile): boolean =>
+export function multusDisabledWarning(files: readonly CniConfigFile[]): string | null {
+  const wasMultus = ({ name, text }: CniConfigFile): boolean =>
     name.endsWith('.cilium_bak') && /^multus/.test(firstPlugin(text) ?? '');
   if (usesMultus(files) || !files.some(wasMultus)) return null;
   return 'Multus cannot attach pods because Cilium has disabled its CNI configuration; install Cilium with cni.exclusive=false';
@@ -69,7 +69,7 @@ export function multusFault(files: readonly ConfigFile[]): string | null {
 /**
  * Reports whether the runtime would fall back to another CNI configuration if ours were removed.
  */
-export const hasOtherConfig = (files: readonly ConfigFile[]): boolean =>
+export const hasOtherCniConfig = (files: readonly CniConfigFile[]): boolean =>
   files.some(
     ({ name, text }) =>
       CONFIG_NAME.test(name) && name !== CONFLIST_FILE && firstPlugin(text) !== null,

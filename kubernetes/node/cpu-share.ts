@@ -3,7 +3,7 @@
  * Source: cgroups(7); kernel documentation of cgroup v1 "cpu" and of cgroup v2.
  */
 
-export interface ShareFile {
+export interface CpuWeightFile {
   /** The file's path on the host. */
   readonly path: string;
   readonly value: number;
@@ -16,7 +16,7 @@ export interface ShareFile {
  * @param procCgroup The contents of `/proc/self/cgroup`, as seen from the host.
  * @param shares The CPU shares, where 1024 corresponds to one CPU.
  */
-export function shareFiles(procCgroup: string, shares: number): readonly ShareFile[] {
+export function cpuWeightFiles(procCgroup: string, shares: number): readonly CpuWeightFile[] {
   const lines = procCgroup.split('\n').map((line) => /^\d+:([^:]*):(\/.*)$/.exec(line));
   const v1Line = lines.find((line) => line?.[1]?.split(',').includes('cpu'));
   const path = (v1Line ?? lines.find((line) => line?.[1] === ''))?.[2] ?? '';

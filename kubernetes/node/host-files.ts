@@ -8,40 +8,40 @@ import { basename, dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { z } from 'zod';
 import {
+  buildConflist,
   CONFLIST_FILE,
-  conflist,
-  OLD_CONFIG_FILE,
-  SUSPENDED_FILE,
+  LEGACY_CNI_CONFIG_FILE,
+  SUSPENDED_CONFLIST_FILE,
 } from '../../api/cni-conflist.js';
 import { DEFAULT_SOCKET_PATH } from '../../api/defaults.js';
 import {
   DEFAULT_BRIDGE_NAME,
   INTERFACE_PREFIX,
-  ORIGINAL_DATABASES,
+  LEGACY_DATABASE_FILES,
   StateFile,
 } from '../../api/host-resources.js';
-import { makeSpool } from '../../api/io/cni-spool.js';
+import { createSpoolDirectory } from '../../api/io/cni-spool.js';
 import { WeaveError } from '../../core/errors.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 import { type Cidr, isIpv6, isLinkLocal } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import { cniConfiguration } from '../../host/leftovers.js';
+import { cniConfigLeftover } from '../../host/leftovers.js';
 import { RouteNetlink } from '../../sys/netlink/rtnetlink.js';
 import type { Environment } from '../options.js';
+import { type CniDirectories, findCniDirectories } from './cni-directories.js';
 import {
-  type ConfigFile,
-  hasOtherConfig,
-  invalidConfig,
-  multusFault,
-  overrulingConfig,
+  type CniConfigFile,
+  findInvalidCniConfig,
+  findOverridingCniConfig,
+  hasOtherCniConfig,
+  multusDisabledWarning,
   usesMultus,
 } from './cni-precedence.js';
 import { HostCommands } from './host-commands.js';
-import { PluginFolder } from './plugin-folder.js';
+import { CniPluginDirectory } from './plugin-directory.js';
 import type { NodeConfig } from './router-interface.js';
-import { detachAll } from './runtime-attachments.js';
-import { findRuntimeFolders, type RuntimeFolders } from './runtime-folders.js';
+import { detachAllPods } from './runtime-attachments.js';
 
 const DEFAULT_PLUGIN = '/usr/local/lib/weave-net/weave-net';
 /** The CNI plugin's spool directory, which is next to the router's state files. */
@@ -57,25 +57,25 @@ const listedSchema = z.object({
   record: z.string(),
   cluster: z.string().nullable(),
 });
-export type ListedAs = z.infer<typeof listedSchema>;
+export type NodeRegistration = z.infer<typeof listedSchema>;
 
 export interface HostFilesOptions {
   /** The directory under which the host's directories are mounted in this container. */
   readonly hostRoot: string;
-  readonly runtime: RuntimeFolders;
+  readonly runtime: CniDirectories;
   /** The path of the CNI plugin binary in the image. */
   readonly pluginPath: string;
   /** The router's `--db-prefix`. */
   readonly dbPrefix: string;
   /** A host directory that is emptied on reboot. */
-  readonly runFolder: string;
+  readonly runDirectory: string;
   /** Whether hairpin mode is enabled, which lets a pod reach itself through a Service. */
   readonly hairpin: boolean;
   readonly log: Logger;
 }
 
 /** Returns the CNI directories that the manifest mounts. */
-const mountedDirectories = (hostRoot: string): RuntimeFolders => ({
+const mountedDirectories = (hostRoot: string): CniDirectories => ({
   plugins: join(hostRoot, 'opt/cni/bin'),
   configurations: join(hostRoot, 'etc/cni/net.d'),
 });
@@ -115,18 +115,18 @@ export async function findHostFiles(
     dbPrefix,
     log,
     hairpin: kubernetes?.hairpin ?? true,
-    runtime: await findRuntimeFolders(mountedDirectories(hostRoot), procPath, log, sleep),
+    runtime: await findCniDirectories(mountedDirectories(hostRoot), procPath, log, sleep),
     pluginPath: env['WEAVE_PLUGIN'] || DEFAULT_PLUGIN,
-    runFolder: dirname(socketPath ?? DEFAULT_SOCKET_PATH),
+    runDirectory: dirname(socketPath ?? DEFAULT_SOCKET_PATH),
   });
 }
 
 export class HostFiles {
   readonly #options: HostFilesOptions;
   readonly #host: HostCommands;
-  readonly #plugins: PluginFolder;
+  readonly #plugins: CniPluginDirectory;
   readonly #configDirectory: string;
-  readonly #listed: DurableFile<ListedAs>;
+  readonly #listed: DurableFile<NodeRegistration>;
   readonly #bridge: DurableFile<readonly string[]>;
 
   constructor(options: HostFilesOptions) {
@@ -134,7 +134,7 @@ export class HostFiles {
     const { hostRoot, runtime, pluginPath, dbPrefix } = options;
     this.#host = new HostCommands(join(hostRoot, 'proc'));
     const usual = mountedDirectories(hostRoot).plugins;
-    this.#plugins = new PluginFolder(runtime.plugins, usual, pluginPath, this.#host);
+    this.#plugins = new CniPluginDirectory(runtime.plugins, usual, pluginPath, this.#host);
     this.#configDirectory = runtime.configurations;
     const path = `${dbPrefix}${StateFile.cluster}`;
     this.#listed = new DurableFile({ path, content: listedSchema }, options);
@@ -149,7 +149,7 @@ export class HostFiles {
   async installPlugin(): Promise<void> {
     // Create the spool directory now, because pods that an earlier version attached may already
     // exist.
-    makeSpool(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
+    createSpoolDirectory(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
     await this.#plugins.install();
   }
 
@@ -160,8 +160,8 @@ export class HostFiles {
    */
   async installForMultus(): Promise<string | null> {
     const files = await this.#configs();
-    if (!usesMultus(files)) return multusFault(files);
-    makeSpool(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
+    if (!usesMultus(files)) return multusDisabledWarning(files);
+    createSpoolDirectory(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
     await this.#plugins.install({ withReference: false });
     return null;
   }
@@ -171,12 +171,12 @@ export class HostFiles {
   }
 
   get #suspendedPath(): string {
-    return join(this.#configDirectory, SUSPENDED_FILE);
+    return join(this.#configDirectory, SUSPENDED_CONFLIST_FILE);
   }
 
   /** The path of a marker file that exists from the end of node setup until the next reboot. */
   get #configuredPath(): string {
-    return join(this.#options.runFolder, 'configured');
+    return join(this.#options.runDirectory, 'configured');
   }
 
   /**
@@ -192,7 +192,7 @@ export class HostFiles {
     if (hasInterfaces()) return false;
     // Without our file, the runtime would fall back to another one, such as Podman's, and pods
     // would join the wrong network.
-    if (hasOtherConfig(await this.#configs())) return false;
+    if (hasOtherCniConfig(await this.#configs())) return false;
     await rename(this.#conflistPath, this.#suspendedPath);
     return true;
   }
@@ -202,7 +202,7 @@ export class HostFiles {
    * mode would leave pods without connectivity and policy enforcement.
    * @throws {WeaveError} `is-only-network`
    */
-  expectOtherNetwork(): void {
+  assertNotPrimaryNetwork(): void {
     if (!existsSync(this.#conflistPath) && !existsSync(this.#suspendedPath)) return;
     throw new WeaveError(
       'is-only-network',
@@ -215,11 +215,11 @@ export class HostFiles {
    * a new file was written.
    */
   async writeConflist(): Promise<boolean> {
-    await rm(join(this.#configDirectory, OLD_CONFIG_FILE), { force: true });
+    await rm(join(this.#configDirectory, LEGACY_CNI_CONFIG_FILE), { force: true });
     const isNew = !existsSync(this.#conflistPath) && !existsSync(this.#suspendedPath);
     if (isNew) {
       await mkdir(this.#configDirectory, { recursive: true, mode: 0o755 });
-      await replaceFile(this.#conflistPath, Buffer.from(conflist(this.#options)), 0o644);
+      await replaceFile(this.#conflistPath, Buffer.from(buildConflist(this.#options)), 0o644);
     } else if (!existsSync(this.#conflistPath)) {
       await rename(this.#suspendedPath, this.#conflistPath);
     }
@@ -237,7 +237,7 @@ export class HostFiles {
     if (!existsSync(this.#conflistPath)) {
       return `${CONFLIST_FILE} was deleted; restart this node's Weave Net pod to recreate it`;
     }
-    const found = overrulingConfig(await this.#configs());
+    const found = findOverridingCniConfig(await this.#configs());
     if (found === null) return null;
     return `the container runtime uses ${found} from another network plugin instead of ${CONFLIST_FILE}; remove that file, and delete the pods that were started with it`;
   }
@@ -253,7 +253,7 @@ export class HostFiles {
       if (existsSync(this.#conflistPath)) await this.#markConfigured();
       return [];
     }
-    const isGone = !existsSync(this.#conflistPath) && !hasOtherConfig(await this.#configs());
+    const isGone = !existsSync(this.#conflistPath) && !hasOtherCniConfig(await this.#configs());
     return [...this.#plugins.missing(), ...(isGone ? [CONFLIST_FILE] : [])];
   }
 
@@ -264,7 +264,7 @@ export class HostFiles {
   }
 
   async #markConfigured(): Promise<void> {
-    await mkdir(this.#options.runFolder, { recursive: true, mode: 0o700 });
+    await mkdir(this.#options.runDirectory, { recursive: true, mode: 0o700 });
     await writeFile(this.#configuredPath, '');
   }
 
@@ -273,11 +273,11 @@ export class HostFiles {
    * none.
    */
   async invalidConfig(): Promise<string | null> {
-    return invalidConfig(await this.#configs());
+    return findInvalidCniConfig(await this.#configs());
   }
 
-  async #configs(): Promise<readonly ConfigFile[]> {
-    const read = async (name: string): Promise<ConfigFile> => ({
+  async #configs(): Promise<readonly CniConfigFile[]> {
+    const read = async (name: string): Promise<CniConfigFile> => ({
       name,
       text: await readFile(join(this.#configDirectory, name), 'utf8').catch(() => ''),
     });
@@ -289,11 +289,11 @@ export class HostFiles {
    * Returns this node's stored registration in the cluster record, or null if it was never
    * registered.
    */
-  async listed(): Promise<ListedAs | null> {
+  async loadRegistration(): Promise<NodeRegistration | null> {
     return this.#listed.load();
   }
 
-  async noteListed(listed: ListedAs): Promise<void> {
+  async saveRegistration(listed: NodeRegistration): Promise<void> {
     await this.#listed.replace(listed);
   }
 
@@ -313,9 +313,9 @@ export class HostFiles {
    * Reports whether a Weave Net 2 database is waiting to be imported, and no running pod depends on
    * it.
    */
-  hasUnusedOriginal(): boolean {
+  hasUnusedLegacyDatabase(): boolean {
     const { dbPrefix } = this.#options;
-    const hasLegacyDatabase = ORIGINAL_DATABASES.some((suffix) => existsSync(dbPrefix + suffix));
+    const hasLegacyDatabase = LEGACY_DATABASE_FILES.some((suffix) => existsSync(dbPrefix + suffix));
     return hasLegacyDatabase && !existsSync(dbPrefix + StateFile.router) && !this.hasPods();
   }
 
@@ -324,7 +324,7 @@ export class HostFiles {
    * the lock file, which an exiting router may still hold. The registration is deleted last, so
    * that an interrupted cleanup is detected and repeated.
    */
-  async forgetState(): Promise<void> {
+  async deleteState(): Promise<void> {
     const kept = [StateFile.lock, StateFile.cluster];
     const prefix = basename(this.#options.dbPrefix);
     await this.#removeState([SPOOL_DIRECTORY, ...kept.map((name) => prefix + name)]);
@@ -363,12 +363,12 @@ export class HostFiles {
    * removed.
    */
   async remove(): Promise<string[]> {
-    const configuration = cniConfiguration(this.#configDirectory);
+    const configuration = cniConfigLeftover(this.#configDirectory);
     const isConfigured = existsSync(this.#configuredPath) || configuration.find().length > 0;
     configuration.remove();
     // If Weave Net was only a second network, the pods' rules belong to the primary network and
     // must stay.
-    const errors = isConfigured ? await detachAll(this.#host, this.#plugins.folder) : [];
+    const errors = isConfigured ? await detachAllPods(this.#host, this.#plugins.folder) : [];
     await rm(this.#configuredPath, { force: true });
     this.#plugins.remove();
     await this.#removeState([]);

@@ -17,34 +17,34 @@ import { EXPOSED_TARGET } from '../../api/workloads.js';
 import type { Env } from '../../core/env.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
-import { FAMILIES, type Family, familyOf, toIp } from '../../core/ip.js';
+import { FAMILIES, type Family, ipFamily, toIp } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { StateLock } from '../../host/state-lock.js';
-import { ownAddresses } from '../../sys/netlink/rtnetlink.js';
-import { ApiClient } from '../client/client.js';
-import { ApiFollower, type FollowedKind } from '../client/follower.js';
+import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
+import { KubernetesClient } from '../client/client.js';
+import { ResourceWatcher, type WatchedResource } from '../client/resource-watcher.js';
 import type { Environment, KubernetesConfig } from '../options.js';
-import { checkRange } from '../second-network/cluster-ranges.js';
+import { assertNoClusterOverlap } from '../second-network/cluster-ranges.js';
 import type { PodConnections } from '../second-network/connect-pods.js';
 import { SecondNetwork } from '../second-network/second-network.js';
 import { ClusterApi } from './cluster-api.js';
 import { ClusterMember } from './cluster-member.js';
 import { findHostFiles, type HostFiles } from './host-files.js';
+import { NodeMaintenance } from './maintenance.js';
 import {
-  mayReturn,
+  canRejoinWithNewPassword,
   type PasswordContext,
-  providePassword,
+  waitForMeshPassword,
   watchPassword,
 } from './provide-password.js';
 import { raiseCpuShare } from './raise-cpu-share.js';
 import { ReadyFile } from './ready-file.js';
 import type { NodeConfig, NodeRouter } from './router-interface.js';
-import { serviceFault } from './service-range-overlap.js';
-import { missingRouters, setUpNode, setUpSecondNetwork, until } from './set-up.js';
-import { StoredOrigin } from './stale-state-check.js';
+import { findServiceRangeOverlap } from './service-range-overlap.js';
+import { explainMissingQuorum, setUpNode, setUpSecondNetwork, waitForCondition } from './set-up.js';
+import { StaleStateCheck } from './stale-state-check.js';
 import { Standby, type SuccessorState } from './standby.js';
-import { Upkeep } from './upkeep.js';
 
 const STARTING = 'the router is starting';
 const READY_INTERVAL_MS = 5_000;
@@ -74,7 +74,7 @@ export interface NodeDeps {
 interface NodeComponents extends NodeDeps {
   readonly config: NodeConfig;
   readonly kubernetes: KubernetesConfig;
-  readonly client: ApiClient;
+  readonly client: KubernetesClient;
   readonly host: Promise<HostFiles>;
   readonly api: ClusterApi;
   readonly member: ClusterMember;
@@ -101,7 +101,7 @@ export async function prepareNode(
   { processEnv, env }: NodeDeps,
 ): Promise<KubernetesNode> {
   const { log } = env;
-  const { nodeName, followsNodes, passwordSecret } = kubernetes;
+  const { nodeName, connectsToNodes, passwordSecret } = kubernetes;
   // A client for the router of another pod on this node, which exists during a rolling update.
   const socket = { kind: 'unix', path: config.socketPath ?? DEFAULT_SOCKET_PATH } as const;
   const running = new RouterClient(httpTransport([socket]));
@@ -119,35 +119,35 @@ export async function prepareNode(
   const lock = new StateLock(config, env);
   const isServed = async (): Promise<boolean> => !lock.isFree() || (await running.isRunning());
   const isFirst = !isRestart && !(await isServed());
-  if (kubernetes.isSecond) (await host).expectOtherNetwork();
+  if (kubernetes.isSecond) (await host).assertNotPrimaryNetwork();
   else if (isFirst && (await (await host).suspendConflist())) {
     log.info('the host has rebooted; holding new pods until the router is ready');
   }
-  const client = new ApiClient(processEnv);
+  const client = new KubernetesClient(processEnv);
   const api = new ClusterApi(client);
-  const origin = new StoredOrigin(nodeName, { host, api, log });
+  const origin = new StaleStateCheck(nodeName, { host, api, log });
   const member = new ClusterMember(
-    { nodeName, followsNodes, otherPeers: config.peers },
+    { nodeName, connectsToNodes, otherPeers: config.peers },
     {
       api,
       env,
       onListed: (peer, record) => {
-        origin.note(peer, record).catch((error: unknown) => {
+        origin.saveRegistration(peer, record).catch((error: unknown) => {
           log.warn("failed to store this node's peer name", { error: errorText(error) });
         });
       },
     },
   );
   // Watch the nodes temporarily. The router starts its own watch once it is running.
-  const follower = new ApiFollower(client, member.kinds, env);
+  const follower = new ResourceWatcher(client, member.kinds, env);
   follower.start();
   const nodes = () => member.peers(PEERS_TIMEOUT_MS);
   const passwords = { secret: passwordSecret, api, nodes, running, log };
-  const password = processEnv['WEAVE_PASSWORD'] ?? (await providePassword(passwords, wasReady));
+  const password = processEnv['WEAVE_PASSWORD'] ?? (await waitForMeshPassword(passwords, wasReady));
   if (!isRestart && !(await isServed())) await origin.check();
   if (!isRestart) {
     const hasOtherRouter = await isServed();
-    await until('this node can run a router', { log, sleep }, async () => {
+    await waitForCondition('this node can run a router', { log, sleep }, async () => {
       const hasNodeList = (await nodes()) !== null;
       const problem = findStartupProblem({
         hasOtherRouter,
@@ -161,7 +161,7 @@ export async function prepareNode(
       return problem;
     });
   }
-  const needsNodeList = followsNodes && !isRestart;
+  const needsNodeList = connectsToNodes && !isRestart;
   const peers = needsNodeList ? await nodes() : null;
   if (needsNodeList && peers === null) {
     log.warn('the node list is unavailable; connecting to the peers from the previous run');
@@ -171,7 +171,7 @@ export async function prepareNode(
   if (kubernetes.isSecond && !isRestart && config.ipam !== null) {
     const serviceCidrs = await api.serviceRanges().catch(() => []);
     const services = [...serviceCidrs, processEnv['KUBERNETES_SERVICE_HOST'] ?? ''];
-    checkRange(config.ipam.universe, { ...member.ranges(), services });
+    assertNoClusterOverlap(config.ipam.universe, { ...member.ranges(), services });
   }
   const second = kubernetes.isSecond
     ? new SecondNetwork({ nodeName, procPath: config.procPath }, { client, env })
@@ -224,13 +224,13 @@ function findStartupProblem({
   const node = member.ownNode();
   // Other nodes would treat this one as deleted and reclaim its addresses.
   if (node === undefined) return `the cluster has no node "${nodeName}"`;
-  const own = ownAddresses();
+  const own = listLocalAddresses();
   if (node.internal.length > 0 && !node.internal.some((address) => own.includes(address))) {
     return `this pod is not on the host network of node "${nodeName}" (${node.internal.join(' and ')}); set "hostNetwork: true", and set HOSTNAME from spec.nodeName`;
   }
   return config.kubernetes?.isSecond
     ? null
-    : serviceFault(processEnv['KUBERNETES_SERVICE_HOST'], config.ipam, own);
+    : findServiceRangeOverlap(processEnv['KUBERNETES_SERVICE_HOST'], config.ipam, own);
 }
 
 /**
@@ -248,11 +248,11 @@ async function standBy(
     // The kernel releases the lock whenever the other router exits, even if it crashes.
     if (lock.isFree()) return 'ended';
     if (!(await running.isRunning())) return 'silent';
-    return (await running.notReady().catch(errorText)) === null ? 'ready' : 'not-ready';
+    return (await running.notReadyReason().catch(errorText)) === null ? 'ready' : 'not-ready';
   };
   const standby = new Standby(readyFile.isReady, clock.nowMs());
   let reason: string | null = null;
-  for (; reason === null; reason = standby.handleAnswer(await state(), clock.nowMs())) {
+  for (; reason === null; reason = standby.handleProbe(await state(), clock.nowMs())) {
     readyFile.standBy();
     await sleep(STANDBY_POLL_MS);
   }
@@ -279,7 +279,7 @@ interface NodeStartDeps {
 
 interface SetUpContext {
   readonly router: NodeRouter;
-  readonly notReady: () => Promise<string | null>;
+  readonly notReadyReason: () => Promise<string | null>;
   readonly pause: (ms: number) => Promise<void>;
   readonly scheduler: Scheduler;
   readonly signal: AbortSignal;
@@ -299,12 +299,12 @@ export class KubernetesNode {
     this.#components = components;
   }
 
-  get client(): ApiClient {
+  get client(): KubernetesClient {
     return this.#components.client;
   }
 
   /** The resource kinds to watch while the router is running. */
-  get kinds(): readonly FollowedKind[] {
+  get kinds(): readonly WatchedResource[] {
     const { member, second } = this.#components;
     return [...member.kinds, ...(second?.kinds ?? [])];
   }
@@ -326,7 +326,7 @@ export class KubernetesNode {
       (family) =>
         ofNode.length === 0 ||
         ofNode.includes(family) ||
-        (service !== null && familyOf(service) === family),
+        (service !== null && ipFamily(service) === family),
     );
   }
 
@@ -393,7 +393,7 @@ export class KubernetesNode {
    * deletes an unready pod as soon as its replacement is created, before that pod has started. The
    * router therefore keeps running to give its successor time to take over.
    */
-  async untilReplaced(): Promise<void> {
+  async waitForReplacement(): Promise<void> {
     const { api, kubernetes, env } = this.#components;
     const { log } = env;
     if (this.#isLeaving) return;
@@ -413,8 +413,8 @@ export class KubernetesNode {
     const { log } = env;
     const { members } = router;
     if (members === null) return;
-    await member.removeGone(members);
-    if (!(await mayReturn(members, passwords))) return;
+    await member.removeDeletedNodes(members);
+    if (!(await canRejoinWithNewPassword(members, passwords))) return;
     log.warn(
       'peers are rejecting this node and the mesh password has changed; restarting with the new password',
     );
@@ -427,7 +427,7 @@ export class KubernetesNode {
     const health = this.#router?.reporter.health;
     // After setup, ignore problems that other hosts can cause. The controller replaces unready
     // pods, so one broken node could otherwise take down all the others.
-    const state = this.#isSetUp ? health?.serves() : await health?.ready();
+    const state = this.#isSetUp ? health?.checkLocal() : await health?.ready();
     const { ok, text } = state ?? { ok: false, text: STARTING };
     if (readyFile.isStandby) return;
     if (ok) readyFile.write(this.#isSetUp ? null : 'the node is being set up');
@@ -443,13 +443,14 @@ export class KubernetesNode {
     const { second, member, passwords, env } = this.#components;
     const { health, log } = env;
     const pause = (ms: number): Promise<void> => sleep(ms, undefined, { signal });
-    const notReady = async (): Promise<string | null> => {
+    const notReadyReason = async (): Promise<string | null> => {
       const { ok, text } = await router.reporter.health.ready();
       return ok ? null : text;
     };
-    if (second === null) await this.#setUpPrimary({ router, notReady, pause, scheduler, signal });
+    if (second === null)
+      await this.#setUpPrimary({ router, notReadyReason, pause, scheduler, signal });
     else {
-      await setUpSecondNetwork({ router: { notReady }, cluster: member, log, sleep: pause });
+      await setUpSecondNetwork({ router: { notReadyReason }, cluster: member, log, sleep: pause });
       const host = await this.#components.host;
       const install = async (): Promise<void> =>
         health.set('Multus', await host.installForMultus());
@@ -464,7 +465,13 @@ export class KubernetesNode {
   }
 
   /** Sets up the node with Weave Net as the cluster's primary network. */
-  async #setUpPrimary({ router, notReady, pause, scheduler, signal }: SetUpContext): Promise<void> {
+  async #setUpPrimary({
+    router,
+    notReadyReason,
+    pause,
+    scheduler,
+    signal,
+  }: SetUpContext): Promise<void> {
     const { kubernetes, api, member, env } = this.#components;
     const { log } = env;
     const { nodeName } = kubernetes;
@@ -472,14 +479,14 @@ export class KubernetesNode {
     const networkAvailable = (address: string) => api.networkAvailable(nodeName, address);
     const exposed = await setUpNode(kubernetes, {
       router: {
-        notReady,
+        notReadyReason,
         expose: async (cidr) => {
           const limit = AbortSignal.any([signal, AbortSignal.timeout(CHANGE_TIMEOUT_MS)]);
           const options = { masquerade: true, signal: limit };
           return await router.attachments
             .expose(cidr === null ? [] : [cidr], options)
             .catch(async (error) => {
-              const reason = missingRouters((await router.reporter.report()).IPAM ?? null);
+              const reason = explainMissingQuorum((await router.reporter.report()).IPAM ?? null);
               throw reason === null ? error : new WeaveError('too-few-nodes', reason);
             });
         },
@@ -493,10 +500,10 @@ export class KubernetesNode {
       log,
       sleep: pause,
     });
-    const maintenance = new Upkeep({
+    const maintenance = new NodeMaintenance({
       host,
       router: {
-        notReady,
+        notReadyReason,
         workloadAddresses: async () => {
           const attachments = await router.attachments.list();
           return attachments.flatMap(({ target, cidrs }) =>

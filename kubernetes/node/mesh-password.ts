@@ -29,9 +29,9 @@ export interface PasswordDeps {
    */
   readonly write: (password: string) => Promise<boolean>;
   /** Reports whether the cluster record lists nodes that have never used a password. */
-  readonly runsWithout: () => Promise<boolean>;
+  readonly isClusterUnencrypted: () => Promise<boolean>;
   /** Reports whether any of the cluster's routers is currently running with a password. */
-  readonly runsWith: () => Promise<boolean>;
+  readonly isEncryptedRouterRunning: () => Promise<boolean>;
   /** Generates a password from 32 cryptographically random bytes. */
   readonly generate: () => string;
 }
@@ -44,7 +44,7 @@ export type PasswordSource = 'stored' | 'generated' | 'none';
  * @throws {WeaveError} `password-secret-missing`, `password-secret-invalid`,
  *   `password-secret-emptied`, or an API server error. The caller should retry.
  */
-export async function findPassword(
+export async function loadOrGeneratePassword(
   deps: PasswordDeps,
 ): Promise<{ readonly password: string; readonly source: PasswordSource }> {
   for (;;) {
@@ -59,8 +59,8 @@ export async function findPassword(
       checkText(stored.password);
       return { password: stored.password, source: 'stored' };
     }
-    if (await deps.runsWithout()) return { password: '', source: 'none' };
-    if (await deps.runsWith()) {
+    if (await deps.isClusterUnencrypted()) return { password: '', source: 'none' };
+    if (await deps.isEncryptedRouterRunning()) {
       throw new WeaveError(
         'password-secret-emptied',
         'the mesh password Secret was emptied while other routers are using a password; waiting for one of them to restore it',
@@ -92,7 +92,7 @@ export type SecretState = 'current' | 'old' | 'empty';
 
 export interface PasswordKeeperDeps {
   /** Reads the state of the Secret. Returns null if it does not exist. */
-  readonly look: () => Promise<SecretState | null>;
+  readonly readState: () => Promise<SecretState | null>;
   /**
    * Writes the current password to the Secret. Returns false if the Secret has changed since it was
    * read.
@@ -110,8 +110,8 @@ export interface PasswordKeeperDeps {
 const POLL_INTERVAL_MS = 10_000;
 
 /** Keeps the current password in the Secret. Runs until `sleep` rejects. */
-export async function keepPassword(deps: PasswordKeeperDeps): Promise<never> {
-  const { look, store, nodes, random, log, sleep } = deps;
+export async function maintainPasswordSecret(deps: PasswordKeeperDeps): Promise<never> {
+  const { readState: look, store, nodes, random, log, sleep } = deps;
   // Poll once soon after startup, because a node refills an empty Secret only if it has seen the
   // password there before.
   for (let [wasStored, pollers] = [false, 1]; ; pollers = Math.max(1, nodes())) {

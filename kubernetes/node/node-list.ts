@@ -4,9 +4,9 @@
  * Source: docs/reference/kubernetes.md 6.
  */
 import { z } from 'zod';
-import { FAMILIES, type Family, familyOf, type Ip, isIpv6, toIp } from '../../core/ip.js';
+import { FAMILIES, type Family, type Ip, ipFamily, isIpv6, toIp } from '../../core/ip.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../client/bridge-address.js';
-import { conditions } from '../client/object-parts.js';
+import { conditionsSchema } from '../client/object-parts.js';
 import type { ReflectorSink } from '../client/reflector.js';
 
 const nodeSchema = z.object({
@@ -19,7 +19,7 @@ const nodeSchema = z.object({
   status: z
     .object({
       addresses: z.array(z.object({ type: z.string(), address: z.string() })).nullish(),
-      conditions,
+      conditions: conditionsSchema,
     })
     .nullish(),
 });
@@ -61,9 +61,9 @@ export interface NodeState {
    * The reason and message of the NetworkUnavailable condition, or null if that condition is not
    * true.
    */
-  readonly denial: string | null;
+  readonly networkUnavailableReason: string | null;
   /** The kubelet's message if the container runtime has no CNI network, or null otherwise. */
-  readonly runtimeFault: string | null;
+  readonly runtimeError: string | null;
   /**
    * The bridge address that the node has published for policy enforcement, or null if there is
    * none.
@@ -144,10 +144,10 @@ export class NodeList implements ReflectorSink {
    */
   #others(ownName: string): { readonly name: string; readonly address: Ip | null }[] {
     const own = this.#nodes.get(ownName)?.addresses ?? [];
-    const families = new Set(own.length === 0 ? FAMILIES : own.map(familyOf));
+    const families = new Set(own.length === 0 ? FAMILIES : own.map(ipFamily));
     return [...this.#nodes].flatMap(([name, { addresses, hasRouter }]) => {
       if (name === ownName || !hasRouter) return [];
-      const address = addresses.find((ip) => families.has(familyOf(ip)) && !own.includes(ip));
+      const address = addresses.find((ip) => families.has(ipFamily(ip)) && !own.includes(ip));
       return [{ name, address: address ?? null }];
     });
   }
@@ -194,7 +194,7 @@ export class NodeList implements ReflectorSink {
     const isVirtual = VIRTUAL_LABELS.some(([name, value]) => labels[name] === value);
     const hasRouter = (labels[OS_LABEL] ?? 'linux') === 'linux' && !isVirtual;
     const known = this.#nodes.get(metadata.name);
-    const families = (internal.length === 0 ? external : internal).map(familyOf);
+    const families = (internal.length === 0 ? external : internal).map(ipFamily);
     const state = { ...parseNodeState(parsed.data), families, internal };
     this.#nodes.set(metadata.name, { addresses, hasRouter, state });
     return known?.addresses.join() !== addresses.join() || known.hasRouter !== hasRouter;
@@ -208,7 +208,7 @@ export class NodeList implements ReflectorSink {
 function nodeAddresses({ status }: NodeObject, type: 'InternalIP' | 'ExternalIP'): readonly Ip[] {
   const reported = (status?.addresses ?? []).filter((one) => one.type === type);
   const ips = reported.flatMap(({ address }) => toIp(address) ?? []);
-  return FAMILIES.flatMap((family) => ips.find((ip) => familyOf(ip) === family) ?? []);
+  return FAMILIES.flatMap((family) => ips.find((ip) => ipFamily(ip) === family) ?? []);
 }
 
 function parseNodeState({
@@ -223,8 +223,10 @@ function parseNodeState({
   const kubelet = conditions.find(({ type }) => type === 'Ready')?.message ?? '';
   return {
     isReady: findTrueCondition('Ready') !== undefined,
-    denial: denial ? [denial.reason, denial.message].filter(Boolean).join(': ') : null,
-    runtimeFault: NO_NETWORK.test(kubelet) ? kubelet : null,
+    networkUnavailableReason: denial
+      ? [denial.reason, denial.message].filter(Boolean).join(': ')
+      : null,
+    runtimeError: NO_NETWORK.test(kubelet) ? kubelet : null,
     bridgeAddress: metadata.annotations?.[BRIDGE_ADDRESS_ANNOTATION] ?? null,
     podCidrs: spec?.podCIDRs ?? [],
   };

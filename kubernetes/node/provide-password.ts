@@ -11,8 +11,8 @@ import { BASE_PORT } from '../../core/ports.js';
 import { systemRandom } from '../../sys/random.js';
 import type { PasswordSecret } from '../options.js';
 import type { ClusterApi } from './cluster-api.js';
-import { readRecord } from './cluster-record.js';
-import { findPassword, keepPassword } from './mesh-password.js';
+import { decodeClusterRecord } from './cluster-record.js';
+import { loadOrGeneratePassword, maintainPasswordSecret } from './mesh-password.js';
 import type { RouterMembers } from './router-interface.js';
 
 /**
@@ -44,7 +44,7 @@ export interface PasswordContext {
  * @param wasReady Whether this pod's router was ready before, in which case its cached password is
  *   reused.
  */
-export async function providePassword(
+export async function waitForMeshPassword(
   context: PasswordContext,
   wasReady: boolean,
 ): Promise<string> {
@@ -56,18 +56,18 @@ export async function providePassword(
     return '';
   }
   if (wasReady && existsSync(CACHE_PATH)) return readFileSync(CACHE_PATH, 'utf8');
-  const record = async () => readRecord((await api.readRecord())?.annotations ?? {});
+  const record = async () => decodeClusterRecord((await api.readRecord())?.annotations ?? {});
   const startedMs = performance.now();
   for (let last = ''; ; await sleep(RETRY_MS)) {
     try {
-      const { password, source } = await findPassword({
+      const { password, source } = await loadOrGeneratePassword({
         read: () => api.readPassword(secret),
         write: (text) => api.writePassword(secret, text),
-        runsWithout: async () => {
+        isClusterUnencrypted: async () => {
           const { peers, isEncrypted } = await record();
           return peers.length > 0 && !isEncrypted;
         },
-        runsWith: async () =>
+        isEncryptedRouterRunning: async () =>
           performance.now() - startedMs < RESTORE_TIMEOUT_MS &&
           (await record()).isEncrypted &&
           (await anyRouterRuns(context)),
@@ -98,9 +98,10 @@ export async function watchPassword(
   sleep: (ms: number) => Promise<void>,
 ): Promise<void> {
   if (secret === null || members === null) return;
-  const isOld = (text: string): boolean => text !== members.password() && members.knows(text);
-  await keepPassword({
-    look: () => api.passwordState(secret, isOld),
+  const isOld = (text: string): boolean =>
+    text !== members.password() && members.isKnownPassword(text);
+  await maintainPasswordSecret({
+    readState: () => api.passwordState(secret, isOld),
     store: () => api.writePassword(secret, members.password()),
     nodes: count,
     random: () => systemRandom.float(),
@@ -113,13 +114,13 @@ export async function watchPassword(
  * Reports whether peers are rejecting this node and the Secret holds a password that it does not
  * know yet. This happens if the node was removed by mistake or was offline for a long time.
  */
-export async function mayReturn(
+export async function canRejoinWithNewPassword(
   members: RouterMembers,
   { secret, api }: Pick<PasswordContext, 'secret' | 'api'>,
 ): Promise<boolean> {
-  if (secret === null || !members.isLeftOut()) return false;
+  if (secret === null || !members.isExcluded()) return false;
   const text = (await api.readPassword(secret))?.password ?? null;
-  return text !== null && !members.knows(text);
+  return text !== null && !members.isKnownPassword(text);
 }
 
 async function anyRouterRuns({ nodes, running }: PasswordContext): Promise<boolean> {

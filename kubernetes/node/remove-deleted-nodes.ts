@@ -23,7 +23,7 @@ export interface ClusterView {
   readonly isMember: (peer: string) => boolean;
 }
 
-export interface GoneMember {
+export interface DeletedNodePeer {
   /** The peer name, formatted as a MAC address. */
   readonly peer: string;
   readonly node: string;
@@ -47,7 +47,10 @@ export class DeletedNodes {
    * Returns the members that this node should remove now. Only the Ready node with the lowest peer
    * name removes any.
    */
-  due({ record, nodes, isReady, isMember }: ClusterView, nowMs: number): readonly GoneMember[] {
+  due(
+    { record, nodes, isReady, isMember }: ClusterView,
+    nowMs: number,
+  ): readonly DeletedNodePeer[] {
     const known = [
       ...record.peers.map(({ peer, node }) => [peer, node] as const),
       ...record.former,

@@ -1,7 +1,7 @@
 /** Declares the router configuration and services that a Kubernetes node depends on. */
 import type { ChangeMembersReply, ChangeMembersRequest } from '../../api/members.js';
 import type { Report } from '../../api/report.js';
-import type { RemovalOptions } from '../../ipam/interfaces.js';
+import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 import type { AttachControl } from '../../workloads/attach-control.js';
 import type { NamesControl } from '../../workloads/names/names-control.js';
@@ -32,7 +32,7 @@ export interface NodeRouter {
      * Health probes. `ready` returns the result of `/readyz`, and `serves` ignores problems that
      * other hosts can cause.
      */
-    readonly health: { ready(): Promise<ProbeResult>; serves(): ProbeResult };
+    readonly health: { ready(): Promise<ProbeResult>; checkLocal(): ProbeResult };
   };
   /** Starts a clean shutdown of the process. */
   stop(): void;
@@ -47,7 +47,7 @@ export interface RouterPeers {
   /** Adds or replaces the connection targets. Returns an error message for each invalid one. */
   connect(peers: readonly string[], replace: boolean): Promise<readonly string[]>;
   /** Takes over the address ranges of a peer that has been permanently removed. */
-  removePeer(peer: string, options: RemovalOptions): Promise<{ readonly addresses: number }>;
+  removePeer(peer: string, options: PeerRemovalOptions): Promise<{ readonly addresses: number }>;
 }
 
 export interface RouterMembers {
@@ -60,9 +60,9 @@ export interface RouterMembers {
    * Reports whether other peers reject this host, because it was removed or missed a password
    * rotation.
    */
-  isLeftOut(): boolean;
+  isExcluded(): boolean;
   /** Returns the current network password. */
   password(): string;
   /** Reports whether `password` is the current network password or an earlier one. */
-  knows(password: string): boolean;
+  isKnownPassword(password: string): boolean;
 }

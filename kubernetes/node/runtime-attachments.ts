@@ -47,7 +47,10 @@ const cacheSchema = z.object({
  * Runs CNI DEL for every pod on the Weave network, and returns an error message for each failure.
  * @param pluginDirectory The runtime's CNI plugin directory, as mounted in this container.
  */
-export async function detachAll(host: HostCommands, pluginDirectory: string): Promise<string[]> {
+export async function detachAllPods(
+  host: HostCommands,
+  pluginDirectory: string,
+): Promise<string[]> {
   if (!host.canRun) return [];
   const directory = join(host.root, CACHE_DIRECTORY);
   const errors: string[] = [];

@@ -1,6 +1,6 @@
 /** Detects an overlap between the cluster's Service addresses and the pod address range. */
 import { cidrContains, formatCidr, type Ip, isIpv6, networkOf, toIp } from '../../core/ip.js';
-import { Ipv6Twins } from '../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { IpamConfig } from '../../workloads/addresses/options.js';
 
 /**
@@ -12,14 +12,14 @@ import type { IpamConfig } from '../../workloads/addresses/options.js';
  * @param ipam The IPAM configuration, or null if IPAM is disabled.
  * @param nodeAddresses The node's addresses, including those on interfaces that are down.
  */
-export function serviceFault(
+export function findServiceRangeOverlap(
   service: string | undefined,
   ipam: Pick<IpamConfig, 'defaultSubnet' | 'ipv6Range' | 'allowOverlap'> | null,
   nodeAddresses: readonly Ip[],
 ): string | null {
   const address = toIp(service ?? '');
   if (address === null || ipam === null || ipam.allowOverlap) return null;
-  const networks = new Ipv6Twins(ipam.ipv6Range).complete([networkOf(ipam.defaultSubnet)]);
+  const networks = new Ipv6Mapping(ipam.ipv6Range).withDerived([networkOf(ipam.defaultSubnet)]);
   const network = networks.find((one) => cidrContains(one, address));
   if (network === undefined || nodeAddresses.includes(address)) return null;
   return `pods would be unable to reach Services because the "kubernetes" Service address ${address} is inside the pod network ${formatCidr(network)}; set ${isIpv6(address) ? 'IPALLOC_RANGE6' : 'IPALLOC_RANGE'} to a different range on all nodes`;

@@ -10,19 +10,19 @@ import type { ReportIpam } from '../../api/report.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 
-export interface SetUpOptions {
+export interface NodeSetupOptions {
   readonly nodeName: string;
   /** The bridge address in CIDR notation, or null to allocate one. */
   readonly exposeCidr: string | null;
 }
 
-export interface SetUpDeps {
+export interface NodeSetupDeps {
   readonly router: {
     /**
      * Returns the reason why the router is not ready or not yet enforcing network policies, or null
      * once it is.
      */
-    notReady(): Promise<string | null>;
+    notReadyReason(): Promise<string | null>;
     /**
      * Gives the bridge an address, allocating one if `cidr` is null, and returns its addresses.
      * This is idempotent.
@@ -67,8 +67,8 @@ const REGISTRATION_ATTEMPTS = 60;
 
 /** Runs all setup steps, and returns the bridge's addresses in CIDR notation. */
 export async function setUpNode(
-  options: SetUpOptions,
-  deps: SetUpDeps,
+  options: NodeSetupOptions,
+  deps: NodeSetupDeps,
 ): Promise<readonly string[]> {
   const { router, host, cluster, log } = deps;
   await untilMember(deps);
@@ -80,7 +80,7 @@ export async function setUpNode(
   await retryStep('install the CNI plugin', deps, () => host.installPlugin());
   const isNew = await retryStep('write the CNI configuration', deps, () => host.writeConflist());
   log.info('CNI plugin installed', { configuration: isNew ? 'written' : 'kept' });
-  await until('new pods use Weave Net', deps, () => host.overruled());
+  await waitForCondition('new pods use Weave Net', deps, () => host.overruled());
   await retryStep('clear the NetworkUnavailable condition', deps, () =>
     cluster.networkAvailable(bridgeAddress),
   );
@@ -93,9 +93,9 @@ export async function setUpNode(
  * node.
  */
 export async function setUpSecondNetwork(
-  deps: Pick<SetUpDeps, 'log' | 'sleep'> & {
-    readonly router: Pick<SetUpDeps['router'], 'notReady'>;
-    readonly cluster: Pick<SetUpDeps['cluster'], 'notListed' | 'clash'>;
+  deps: Pick<NodeSetupDeps, 'log' | 'sleep'> & {
+    readonly router: Pick<NodeSetupDeps['router'], 'notReadyReason'>;
+    readonly cluster: Pick<NodeSetupDeps['cluster'], 'notListed' | 'clash'>;
   },
 ): Promise<void> {
   await untilMember(deps);
@@ -107,7 +107,7 @@ export async function setUpSecondNetwork(
  * initial split of the range needs a majority of all nodes, which may never be reached if Node
  * objects remain for machines that no longer exist.
  */
-export function missingRouters(ipam: ReportIpam | null): string | null {
+export function explainMissingQuorum(ipam: ReportIpam | null): string | null {
   const election = ipam?.Paxos ?? null;
   if (election === null || election.KnownNodes >= election.Quorum) return null;
   return `cannot allocate addresses until Weave Net runs on ${election.Quorum} nodes, a majority of the cluster; it runs on ${election.KnownNodes}. If the other nodes no longer exist, delete them with "kubectl delete node", and then delete this pod`;
@@ -116,22 +116,27 @@ export function missingRouters(ipam: ReportIpam | null): string | null {
 /** Waits until it is safe for the router to allocate addresses to pods. */
 async function untilMember(deps: Parameters<typeof setUpSecondNetwork>[0]): Promise<void> {
   const { router, cluster } = deps;
-  await until('the router is ready', deps, () => router.notReady());
+  await waitForCondition('the router is ready', deps, () => router.notReadyReason());
   // If a node is not in the record, its addresses cannot be reclaimed when it is deleted.
-  await until('this node is in the cluster record', deps, async () => cluster.notListed(), {
-    attempts: REGISTRATION_ATTEMPTS,
-  });
+  await waitForCondition(
+    'this node is in the cluster record',
+    deps,
+    async () => cluster.notListed(),
+    {
+      attempts: REGISTRATION_ATTEMPTS,
+    },
+  );
   // Two nodes with the same peer name would allocate the same addresses to their pods.
-  await until('this node has a unique peer name', deps, async () => cluster.clash());
+  await waitForCondition('this node has a unique peer name', deps, async () => cluster.clash());
 }
 
 /**
  * Polls until `probe` returns null, or until the attempts run out. Any other result is the reason
  * for waiting, and is logged when it changes.
  */
-export async function until(
+export async function waitForCondition(
   description: string,
-  { log, sleep }: Pick<SetUpDeps, 'log' | 'sleep'>,
+  { log, sleep }: Pick<NodeSetupDeps, 'log' | 'sleep'>,
   probe: () => Promise<string | null>,
   { attempts }: { readonly attempts: number } = { attempts: Number.POSITIVE_INFINITY },
 ): Promise<void> {
@@ -147,7 +152,7 @@ export async function until(
 
 async function retryStep<T>(
   description: string,
-  { log, sleep }: SetUpDeps,
+  { log, sleep }: NodeSetupDeps,
   step: () => Promise<T>,
 ): Promise<T> {
   let last = '';

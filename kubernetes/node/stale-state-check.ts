@@ -5,9 +5,9 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
-import { ApiFailure } from '../client/client.js';
+import { KubernetesApiError } from '../client/client.js';
 import type { ClusterApi } from './cluster-api.js';
-import { readRecord } from './cluster-record.js';
+import { decodeClusterRecord } from './cluster-record.js';
 import type { HostFiles } from './host-files.js';
 
 /** How long a node without running pods waits for the API server. */
@@ -15,22 +15,22 @@ const API_TIMEOUT_MS = 120_000;
 const API_RETRY_MS = 1_000;
 const FORBIDDEN = 403;
 
-export interface StoredOriginDeps {
+export interface StaleStateCheckDeps {
   readonly host: Promise<HostFiles>;
   readonly api: ClusterApi;
   readonly log: Logger;
 }
 
-export class StoredOrigin {
+export class StaleStateCheck {
   readonly #nodeName: string;
-  readonly #deps: StoredOriginDeps;
+  readonly #deps: StaleStateCheckDeps;
   /**
    * The cluster ID from the stored state, kept if the API server could not confirm it in time. Null
    * otherwise.
    */
   #unverifiedCluster: string | null = null;
 
-  constructor(nodeName: string, deps: StoredOriginDeps) {
+  constructor(nodeName: string, deps: StaleStateCheckDeps) {
     this.#nodeName = nodeName;
     this.#deps = deps;
   }
@@ -50,10 +50,10 @@ export class StoredOrigin {
         );
         // Delete the state last, so that an interrupted cleanup is repeated on the next start.
         host.removeInterfaces();
-        await host.forgetState();
+        await host.deleteState();
       }
     } catch (error) {
-      this.#unverifiedCluster = (await host.listed())?.cluster ?? null;
+      this.#unverifiedCluster = (await host.loadRegistration())?.cluster ?? null;
       const fields = { error: errorText(error) };
       log.warn('failed to check whether this node belonged to another cluster', fields);
     }
@@ -61,7 +61,7 @@ export class StoredOrigin {
       if (!(await this.#retryUntil(() => this.#isRemoved(), untilMs))) return;
       // Remove the bridge address too, because another node may have allocated it to a pod.
       host.clearBridge();
-      await host.forgetState();
+      await host.deleteState();
       log.warn('this node was removed from the cluster; starting with new addresses');
     } catch (error) {
       const fields = { error: errorText(error) };
@@ -70,29 +70,29 @@ export class StoredOrigin {
   }
 
   /** Stores this node's registration in the cluster record. `record` is the record's UID. */
-  async note(peer: string, record: string): Promise<void> {
+  async saveRegistration(peer: string, record: string): Promise<void> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
     // Store the registration before fetching the cluster ID, so that a later deletion of this node
     // is always detected.
-    await host.noteListed({ peer, record, cluster: this.#unverifiedCluster });
+    await host.saveRegistration({ peer, record, cluster: this.#unverifiedCluster });
     if (this.#unverifiedCluster !== null) return;
     const cluster = await api.clusterId().catch(() => null);
-    await host.noteListed({ peer, record, cluster });
+    await host.saveRegistration({ peer, record, cluster });
   }
 
   /** Reports whether the node has moved to another cluster, for example after `kubeadm reset`. */
   async #hasMoved(): Promise<boolean> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
-    const listed = await host.listed();
+    const listed = await host.loadRegistration();
     if (listed !== null) {
       const cluster = listed.cluster === null ? null : await api.clusterId();
       return cluster !== null && cluster !== listed.cluster;
     }
     // Weave Net 2 stored no cluster ID, but it listed every node in the cluster record.
-    if (!host.hasUnusedOriginal()) return false;
-    const { peers } = readRecord((await api.readRecord())?.annotations ?? {});
+    if (!host.hasUnusedLegacyDatabase()) return false;
+    const { peers } = decodeClusterRecord((await api.readRecord())?.annotations ?? {});
     return !peers.some(({ node }) => node === this.#nodeName);
   }
 
@@ -103,12 +103,12 @@ export class StoredOrigin {
   async #isRemoved(): Promise<boolean> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
-    const listed = await host.listed();
+    const listed = await host.loadRegistration();
     if (listed === null) return false;
     const stored = await api.readRecord();
     // A recreated record fills up gradually, so a missing entry in it proves nothing.
     if (stored === null || listed.record !== stored.uid) return false;
-    const { peers } = readRecord(stored.annotations);
+    const { peers } = decodeClusterRecord(stored.annotations);
     return !peers.some(({ peer }) => peer === listed.peer);
   }
 
@@ -121,7 +121,7 @@ export class StoredOrigin {
       try {
         return await request();
       } catch (error) {
-        const isForbidden = error instanceof ApiFailure && error.status === FORBIDDEN;
+        const isForbidden = error instanceof KubernetesApiError && error.status === FORBIDDEN;
         if (isForbidden || performance.now() >= untilMs) throw error;
         if (!hasLogged)
           this.#deps.log.info('waiting for the API server', { error: errorText(error) });

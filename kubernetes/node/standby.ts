@@ -47,7 +47,7 @@ export class Standby {
    * Handles a probe result. Returns the reason for restarting this pod's router, or null to stay on
    * standby.
    */
-  handleAnswer(state: SuccessorState, nowMs: number): string | null {
+  handleProbe(state: SuccessorState, nowMs: number): string | null {
     this.#endedSinceMs = state === 'ended' ? (this.#endedSinceMs ?? nowMs) : null;
     this.#silentSinceMs = state === 'silent' ? (this.#silentSinceMs ?? nowMs) : null;
     if (state === 'ready') this.#wasReady = true;

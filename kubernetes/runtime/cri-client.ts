@@ -9,10 +9,10 @@ import { WeaveError } from '../../core/errors.js';
 import {
   decodeNetns,
   decodeSandboxes,
+  encodeListSandboxesRequest,
+  encodeRuntimeStatusRequest,
+  encodeSandboxStatusRequest,
   RUNTIME_SERVICE,
-  runningSandboxes,
-  runtimeStatus,
-  sandboxStatus,
 } from './cri-messages.js';
 import type { Sandbox } from './sandbox.js';
 
@@ -35,20 +35,20 @@ export class CriClient {
    * Lists the running pod sandboxes. A sandbox is not included while its network is being set up.
    */
   async sandboxes(): Promise<readonly Omit<Sandbox, 'netns'>[]> {
-    return decodeSandboxes(await this.#call('ListPodSandbox', runningSandboxes()));
+    return decodeSandboxes(await this.#call('ListPodSandbox', encodeListSandboxesRequest()));
   }
 
   /**
    * Returns the host path of a sandbox's network namespace, or null if it uses the host network or
    * the path is not reported.
    */
-  async netnsOf(sandboxId: string): Promise<string | null> {
-    return decodeNetns(await this.#call('PodSandboxStatus', sandboxStatus(sandboxId)));
+  async sandboxNetns(sandboxId: string): Promise<string | null> {
+    return decodeNetns(await this.#call('PodSandboxStatus', encodeSandboxStatusRequest(sandboxId)));
   }
 
   /** Returns the runtime's raw status response, which embeds its configuration as JSON. */
   status(): Promise<Uint8Array> {
-    return this.#call('Status', runtimeStatus());
+    return this.#call('Status', encodeRuntimeStatusRequest());
   }
 
   #call(method: string, message: Uint8Array): Promise<Uint8Array> {

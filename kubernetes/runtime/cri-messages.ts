@@ -5,7 +5,7 @@
  * CRI-O populate it.
  */
 import { z } from 'zod';
-import { encodeMessage, Message } from './protobuf.js';
+import { encodeProtobuf, ProtobufMessage } from './protobuf.js';
 import type { Sandbox } from './sandbox.js';
 
 export const RUNTIME_SERVICE = 'runtime.v1.RuntimeService';
@@ -14,12 +14,12 @@ export const RUNTIME_SERVICE = 'runtime.v1.RuntimeService';
  * Encodes a ListPodSandbox request for running sandboxes. SANDBOX_READY is 0, so the state filter
  * is an empty message.
  */
-export const runningSandboxes = (): Uint8Array =>
-  encodeMessage([1, encodeMessage([2, new Uint8Array()])]);
+export const encodeListSandboxesRequest = (): Uint8Array =>
+  encodeProtobuf([1, encodeProtobuf([2, new Uint8Array()])]);
 
 /** Decodes a ListPodSandbox response, which does not include network namespaces. */
 export const decodeSandboxes = (bytes: Uint8Array): readonly Omit<Sandbox, 'netns'>[] =>
-  new Message(bytes).messages(1).map((sandbox) => {
+  new ProtobufMessage(bytes).messages(1).map((sandbox) => {
     const metadata = sandbox.message(2);
     return {
       id: sandbox.text(1),
@@ -31,7 +31,8 @@ export const decodeSandboxes = (bytes: Uint8Array): readonly Omit<Sandbox, 'netn
   });
 
 /** Encodes a verbose PodSandboxStatus request, so that the response includes `info`. */
-export const sandboxStatus = (id: string): Uint8Array => encodeMessage([1, id], [2, true]);
+export const encodeSandboxStatusRequest = (id: string): Uint8Array =>
+  encodeProtobuf([1, id], [2, true]);
 
 const infoSchema = z.object({
   runtimeSpec: z.object({
@@ -46,11 +47,11 @@ const infoSchema = z.object({
  * uses the host network or the runtime omits the path.
  */
 export function decodeNetns(bytes: Uint8Array): string | null {
-  const text = new Message(bytes).map(2).get('info') ?? '{}';
+  const text = new ProtobufMessage(bytes).map(2).get('info') ?? '{}';
   const { data } = infoSchema.safeParse(JSON.parse(text));
   const namespaces = data?.runtimeSpec.linux.namespaces ?? [];
   return namespaces.find(({ type }) => type === 'network')?.path || null;
 }
 
 /** Encodes a verbose Status request, so that the response includes `info`. */
-export const runtimeStatus = (): Uint8Array => encodeMessage([1, true]);
+export const encodeRuntimeStatusRequest = (): Uint8Array => encodeProtobuf([1, true]);

@@ -11,7 +11,7 @@ const MAX_LINKS = 40;
 const NAMESPACE = 'k8s.io';
 const CRIO_SOCKET = '/run/crio/crio.sock';
 
-export interface Runtime {
+export interface ContainerRuntimeLocation {
   /** The path of the runtime's root directory, as seen from this container. */
   readonly root: string;
   /** The path of the runtime's socket, as seen from this container. */
@@ -23,14 +23,14 @@ export interface Runtime {
  * its socket. Returns null for any other runtime.
  * @param procPath The mount point of the host's /proc.
  */
-export function findRuntime(procPath: string): Runtime | null {
+export function findRuntime(procPath: string): ContainerRuntimeLocation | null {
   for (let pid = readlinkSync(join(procPath, 'self')); Number(pid) > 1; pid = parentPid(pid)) {
     const argv = readFileSync(join(procPath, pid, 'cmdline'), 'utf8').split('\0');
     if (!basename(argv[0] ?? '').startsWith('containerd-shim')) continue;
     const after = (option: string): string => argv[argv.indexOf(option) + 1] ?? '';
     if (after('-namespace') !== NAMESPACE) return null;
     const root = join(procPath, pid, 'root');
-    return { root, socketPath: within(root, after('-address')) };
+    return { root, socketPath: resolveInRoot(root, after('-address')) };
   }
   const root = join(procPath, '1/root');
   const socketPath = join(root, CRIO_SOCKET);
@@ -46,7 +46,7 @@ export function findRuntime(procPath: string): Runtime | null {
  * Resolves `path` as if chrooted into `root`. Otherwise absolute symlinks on the host, such as
  * /var/run, would point into this container.
  */
-export function within(root: string, path: string): string {
+export function resolveInRoot(root: string, path: string): string {
   let [at, rest] = ['/', path.split('/')];
   for (let links = 0; rest.length > 0; ) {
     const [name = '', ...next] = rest;

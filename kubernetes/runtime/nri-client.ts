@@ -41,7 +41,7 @@ export class NriClient {
   /** The name and version of the connected runtime, or null while disconnected. */
   runtime: string | null = null;
   /** A human-readable reason why the client is disconnected. */
-  fault = 'not connected yet';
+  disconnectReason = 'not connected yet';
 
   constructor(options: NriClientOptions, env: Pick<Env, 'clock' | 'log'>, listener: NriListener) {
     this.#options = options;
@@ -69,13 +69,13 @@ export class NriClient {
     };
     socket.once('connect', () =>
       drive((nowMs) => {
-        this.fault = 'the runtime closed the connection';
+        this.disconnectReason = 'the runtime closed the connection';
         session = new NriSession(this.#options.name, nowMs);
       }),
     );
     socket.on('data', (bytes) => drive((nowMs) => session?.handleBytes(bytes, nowMs)));
     socket.on('error', (error) => {
-      this.fault =
+      this.disconnectReason =
         errorCode(error) === 'ENOENT' ? 'the runtime has no NRI socket' : errorText(error);
     });
     socket.once('close', () => this.#handleClosed());
@@ -118,7 +118,7 @@ export class NriClient {
         this.#listener.handleStop(action.pod);
         return;
       case 'closed':
-        this.fault = action.reason;
+        this.disconnectReason = action.reason;
         socket.destroy();
     }
   }
@@ -128,7 +128,7 @@ export class NriClient {
     if (this.#isStopped) return;
     if (this.runtime !== null) {
       this.#env.log.info('lost the NRI connection to the container runtime', {
-        reason: this.fault,
+        reason: this.disconnectReason,
       });
     }
     this.runtime = null;

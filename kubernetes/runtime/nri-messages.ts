@@ -4,7 +4,7 @@
  * ignore unknown fields.
  * Source: containerd/nri pkg/api/api.proto, 0.8 to 0.12; google.rpc.Status; ttrpc request.proto.
  */
-import { encodeMessage, Message } from './protobuf.js';
+import { encodeProtobuf, ProtobufMessage } from './protobuf.js';
 import type { Sandbox } from './sandbox.js';
 
 const RUNTIME_SERVICE = 'nri.pkg.api.v1alpha1.Runtime';
@@ -13,7 +13,7 @@ const HOST_NETWORK_TYPE = 'network';
  * Sets `keep_connected`, so that a runtime with NRI 0.12.4 or later does not disconnect the plugin
  * after a timeout.
  */
-const FAILURE_POLICY = encodeMessage([2, true]);
+const FAILURE_POLICY = encodeProtobuf([2, true]);
 
 /**
  * The event numbers in `StateChange`. Event n corresponds to bit n - 1 of the subscription mask.
@@ -30,26 +30,26 @@ export interface RpcCall {
 }
 
 /** Decodes a ttrpc response into its payload and its error message, which is null on success. */
-export function decodeReply(data: Uint8Array): {
+export function decodeRpcResponse(data: Uint8Array): {
   readonly refusal: string | null;
   readonly payload: Uint8Array;
 } {
-  const reply = new Message(data);
+  const reply = new ProtobufMessage(data);
   const status = reply.message(1);
   const code = status.number(1);
   const refusal = code === 0 ? null : status.text(2) || `code ${code}`;
   return { refusal, payload: reply.bytes(2) };
 }
 
-export function decodeCall(data: Uint8Array): RpcCall {
-  const request = new Message(data);
+export function decodeRpcRequest(data: Uint8Array): RpcCall {
+  const request = new ProtobufMessage(data);
   return { method: request.text(2), payload: request.bytes(3) };
 }
 
-export const encodeReply = (payload: Uint8Array): Uint8Array => encodeMessage([2, payload]);
+export const encodeRpcResponse = (payload: Uint8Array): Uint8Array => encodeProtobuf([2, payload]);
 
-export const encodeRefusal = (code: number, text: string): Uint8Array =>
-  encodeMessage([1, encodeMessage([1, code], [2, text])]);
+export const encodeRpcError = (code: number, text: string): Uint8Array =>
+  encodeProtobuf([1, encodeProtobuf([1, code], [2, text])]);
 
 /**
  * Encodes a RegisterPlugin request.
@@ -57,8 +57,8 @@ export const encodeRefusal = (code: number, text: string): Uint8Array =>
  * @param index Two digits. Plugins with lower indexes are called first.
  */
 export function encodeRegistration(name: string, index: string): Uint8Array {
-  const payload = encodeMessage([1, name], [2, index]);
-  return encodeMessage([1, RUNTIME_SERVICE], [2, 'RegisterPlugin'], [3, payload]);
+  const payload = encodeProtobuf([1, name], [2, index]);
+  return encodeProtobuf([1, RUNTIME_SERVICE], [2, 'RegisterPlugin'], [3, payload]);
 }
 
 /**
@@ -66,16 +66,16 @@ export function encodeRegistration(name: string, index: string): Uint8Array {
  * unspecified).
  */
 export function decodeConfigure(payload: Uint8Array) {
-  const request = new Message(payload);
+  const request = new ProtobufMessage(payload);
   return { runtime: `${request.text(2)} ${request.text(3)}`.trim(), limitMs: request.number(5) };
 }
 
-export const encodeConfigured = (): Uint8Array =>
-  encodeMessage([2, EVENT_MASK], [3, FAILURE_POLICY]);
+export const encodeConfigureResponse = (): Uint8Array =>
+  encodeProtobuf([2, EVENT_MASK], [3, FAILURE_POLICY]);
 
 /** Decodes a Synchronize request, which carries one chunk of the pod list. */
 export function decodeSynchronize(payload: Uint8Array) {
-  const request = new Message(payload);
+  const request = new ProtobufMessage(payload);
   return { pods: request.messages(1).map(decodeSandbox), isMore: request.number(3) !== 0 };
 }
 
@@ -83,13 +83,14 @@ export function decodeSynchronize(payload: Uint8Array) {
  * Encodes a Synchronize response. It must echo `more`, or the runtime assumes that the plugin
  * cannot handle chunked lists.
  */
-export const encodeSynchronized = (isMore: boolean): Uint8Array => encodeMessage([2, isMore]);
+export const encodeSynchronizeResponse = (isMore: boolean): Uint8Array =>
+  encodeProtobuf([2, isMore]);
 
 /** Decodes the pod sandbox in the given field of a request. */
 export const decodePod = (payload: Uint8Array, field: number): Sandbox =>
-  decodeSandbox(new Message(payload).message(field));
+  decodeSandbox(new ProtobufMessage(payload).message(field));
 
-function decodeSandbox(pod: Message): Sandbox {
+function decodeSandbox(pod: ProtobufMessage): Sandbox {
   const namespaces = pod.message(8).messages(5);
   const network = namespaces.find((one) => one.text(1) === HOST_NETWORK_TYPE);
   return {

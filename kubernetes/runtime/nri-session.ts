@@ -12,22 +12,22 @@
 import type { Timeout } from '../../core/clock.js';
 import { errorText } from '../../core/errors.js';
 import {
-  decodeCall,
   decodeConfigure,
   decodePod,
-  decodeReply,
+  decodeRpcRequest,
+  decodeRpcResponse,
   decodeSynchronize,
-  encodeConfigured,
-  encodeRefusal,
+  encodeConfigureResponse,
   encodeRegistration,
-  encodeReply,
-  encodeSynchronized,
+  encodeRpcError,
+  encodeRpcResponse,
+  encodeSynchronizeResponse,
   PodEvent,
   RpcCode,
 } from './nri-messages.js';
-import { Message } from './protobuf.js';
+import { ProtobufMessage } from './protobuf.js';
 import type { Sandbox } from './sandbox.js';
-import { encodeTtrpc, MessageType, TtrpcReader } from './ttrpc.js';
+import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from './ttrpc.js';
 
 /** The IDs of the two multiplexed streams, named after the side that sends the requests. */
 const FROM_RUNTIME = 1;
@@ -96,7 +96,7 @@ export class NriSession {
   constructor(name: string, nowMs: number) {
     this.#readyByMs = nowMs + REGISTRATION_MS;
     const data = encodeRegistration(name, INDEX);
-    this.#send({ stream: FROM_PLUGIN, call: REGISTRATION, type: MessageType.request, data });
+    this.#send({ stream: FROM_PLUGIN, call: REGISTRATION, type: TtrpcMessageType.request, data });
   }
 
   pollAction(): NriAction | null {
@@ -124,8 +124,8 @@ export class NriSession {
     if (this.#isClosed) return;
     try {
       for (const { stream, call, type, data } of this.#reader.read(bytes)) {
-        if (stream === FROM_PLUGIN && type === MessageType.response) this.#handleReply(data);
-        if (stream === FROM_RUNTIME && type === MessageType.request) {
+        if (stream === FROM_PLUGIN && type === TtrpcMessageType.response) this.#handleReply(data);
+        if (stream === FROM_RUNTIME && type === TtrpcMessageType.request) {
           this.#handleCall(call, data, nowMs);
         }
       }
@@ -147,37 +147,37 @@ export class NriSession {
     this.#reply(
       call,
       isRefused
-        ? encodeRefusal(RpcCode.failedPrecondition, refusal)
-        : encodeReply(new Uint8Array()),
+        ? encodeRpcError(RpcCode.failedPrecondition, refusal)
+        : encodeRpcResponse(new Uint8Array()),
     );
   }
 
   #handleReply(data: Uint8Array): void {
-    const { refusal } = decodeReply(data);
+    const { refusal } = decodeRpcResponse(data);
     if (refusal !== null) this.#close(`the runtime rejected this plugin: ${refusal}`);
   }
 
   #handleCall(call: number, data: Uint8Array, nowMs: number): void {
-    const { method, payload } = decodeCall(data);
+    const { method, payload } = decodeRpcRequest(data);
     switch (method) {
       case 'Configure': {
         const { runtime, limitMs } = decodeConfigure(payload);
         this.#runtime = runtime;
         this.#limitMs = (limitMs || DEFAULT_TIMEOUT_MS) * TIMEOUT_FRACTION;
         this.#readyByMs = nowMs + SYNCHRONIZATION_MS;
-        this.#reply(call, encodeReply(encodeConfigured()));
+        this.#reply(call, encodeRpcResponse(encodeConfigureResponse()));
         return;
       }
       case 'Synchronize':
         this.#synchronize(call, payload);
         return;
       case 'Shutdown':
-        this.#reply(call, encodeReply(new Uint8Array()));
+        this.#reply(call, encodeRpcResponse(new Uint8Array()));
         this.#close('the runtime is shutting down');
         return;
       case 'StateChange': {
         // Runtimes older than NRI 0.12 deliver events through StateChange.
-        const event = new Message(payload).number(1);
+        const event = new ProtobufMessage(payload).number(1);
         this.#handleEvent(call, event, () => decodePod(payload, 2), nowMs);
         return;
       }
@@ -185,7 +185,8 @@ export class NriSession {
         const event = EVENTS[method];
         if (event !== undefined) {
           this.#handleEvent(call, event, () => decodePod(payload, 1), nowMs);
-        } else this.#reply(call, encodeRefusal(RpcCode.unimplemented, `no ${method.slice(0, 64)}`));
+        } else
+          this.#reply(call, encodeRpcError(RpcCode.unimplemented, `no ${method.slice(0, 64)}`));
       }
     }
   }
@@ -193,7 +194,7 @@ export class NriSession {
   #synchronize(call: number, payload: Uint8Array): void {
     const { pods, isMore } = decodeSynchronize(payload);
     this.#pods.push(...pods);
-    this.#reply(call, encodeReply(encodeSynchronized(isMore)));
+    this.#reply(call, encodeRpcResponse(encodeSynchronizeResponse(isMore)));
     if (isMore) return;
     this.#readyByMs = null;
     this.#actions.push({ type: 'pods', pods: this.#pods, runtime: this.#runtime });
@@ -210,7 +211,7 @@ export class NriSession {
   }
 
   #reply(call: number, data: Uint8Array): void {
-    this.#send({ stream: FROM_RUNTIME, call, type: MessageType.response, data });
+    this.#send({ stream: FROM_RUNTIME, call, type: TtrpcMessageType.response, data });
   }
 
   #send(message: Parameters<typeof encodeTtrpc>[0]): void {

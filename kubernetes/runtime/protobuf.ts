@@ -18,7 +18,7 @@ type Value = string | number | boolean | Uint8Array;
  * Encodes a message from [field number, value] pairs. Empty strings, zero and false are omitted, as
  * in proto3.
  */
-export function encodeMessage(...fields: readonly (readonly [number, Value])[]): Uint8Array {
+export function encodeProtobuf(...fields: readonly (readonly [number, Value])[]): Uint8Array {
   const parts = fields.flatMap(([field, value]) => {
     if (typeof value === 'number' || typeof value === 'boolean') {
       return Number(value) === 0 ? [] : [varint(field * 8 + VARINT), varint(Number(value))];
@@ -39,7 +39,7 @@ function varint(value: number): Uint8Array {
 }
 
 /** A decoded protobuf message. Byte fields are views into the input buffer, not copies. */
-export class Message {
+export class ProtobufMessage {
   readonly #fields = new Map<number, (number | Uint8Array)[]>();
 
   /**
@@ -106,12 +106,12 @@ export class Message {
     return typeof value === 'number' ? value : 0;
   }
 
-  message(field: number): Message {
-    return new Message(this.bytes(field));
+  message(field: number): ProtobufMessage {
+    return new ProtobufMessage(this.bytes(field));
   }
 
-  messages(field: number): readonly Message[] {
-    return this.list(field).map((bytes) => new Message(bytes));
+  messages(field: number): readonly ProtobufMessage[] {
+    return this.list(field).map((bytes) => new ProtobufMessage(bytes));
   }
 
   /** Returns the value of a `map<string, string>` field. */

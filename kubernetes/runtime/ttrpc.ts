@@ -19,7 +19,7 @@ const MAX_SENT_FRAME_BYTES = 4096;
 const MAX_DATA_BYTES = 4 * 1024 * 1024;
 const MAX_FRAME_BYTES = MESSAGE_HEADER_BYTES + MAX_DATA_BYTES;
 
-export const MessageType = { request: 1, response: 2 } as const;
+export const TtrpcMessageType = { request: 1, response: 2 } as const;
 
 export interface TtrpcMessage {
   /** The ID of the multiplexed stream that carries the message. */

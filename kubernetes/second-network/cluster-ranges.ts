@@ -4,7 +4,7 @@
  * host's routes.
  */
 import { WeaveError } from '../../core/errors.js';
-import { type Cidr, formatCidr, overlaps, parseCidr } from '../../core/ip.js';
+import { type Cidr, cidrsOverlap, formatCidr, parseCidr } from '../../core/ip.js';
 import { canParse } from '../../core/text.js';
 
 /**
@@ -26,11 +26,11 @@ const OWNERS: { readonly [K in keyof ClusterRanges]: string } = {
  * Checks that `range` does not overlap any node address, pod range or Service range.
  * @throws {WeaveError} `range-taken`
  */
-export function checkRange(range: Cidr, ranges: ClusterRanges): void {
+export function assertNoClusterOverlap(range: Cidr, ranges: ClusterRanges): void {
   for (const [kind, owner] of Object.entries(OWNERS)) {
     const taken = ranges[kind as keyof ClusterRanges].find((text) => {
       const cidr = text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`;
-      return canParse(parseCidr)(cidr) && overlaps(range, parseCidr(cidr));
+      return canParse(parseCidr)(cidr) && cidrsOverlap(range, parseCidr(cidr));
     });
     if (taken === undefined) continue;
     throw new WeaveError(

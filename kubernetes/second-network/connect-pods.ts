@@ -2,13 +2,13 @@
  * Adds and removes a pod's interface on the second network through the CNI service. Several code
  * paths can discover the same pod, so both operations are idempotent.
  */
-import { attachmentIdent, CniError, type CniReply } from '../../api/cni.js';
+import { CniError, type CniReply, cniAttachmentId } from '../../api/cni.js';
 import type { CniService } from '../../cni/cni-service.js';
 import { MULTICAST_NETWORK } from '../../core/host-cidr.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import { NETWORK_NAME, type PodInterface } from '../client/second-network-annotation.js';
 import type { Sandbox } from '../runtime/sandbox.js';
-import type { Wish } from './parse-annotation.js';
+import type { PodInterfaceRequest } from './parse-annotation.js';
 
 /**
  * The CNI configuration for the second interface. It leaves `eth0`, the default route and DNS
@@ -46,7 +46,7 @@ export class PodConnector {
    */
   connect(
     sandbox: Sandbox,
-    requested: Wish,
+    requested: PodInterfaceRequest,
     signal: AbortSignal,
   ): Promise<readonly PodInterface[]> {
     return this.#queue.run(sandbox.id, async () => {
@@ -73,7 +73,7 @@ export class PodConnector {
   disconnect(sandboxId: string): Promise<void> {
     return this.#queue.run(sandboxId, async () => {
       for (const { interface: name, network } of this.#interfacesOf(sandboxId)) {
-        await this.#cni.discard(attachmentIdent(network, sandboxId, name));
+        await this.#cni.discard(cniAttachmentId(network, sandboxId, name));
       }
     });
   }

@@ -3,7 +3,7 @@
  * interface and the runtime does not list its pod. A grace period applies, because a pod that is
  * starting is not listed yet.
  */
-import { attachmentOf } from '../../api/cni.js';
+import { parseCniAttachmentId } from '../../api/cni.js';
 
 const GRACE_PERIOD_MS = 60_000;
 
@@ -20,7 +20,9 @@ export class LostAttachments {
    * @param running The IDs of the running pod sandboxes.
    */
   due(lost: readonly string[], running: ReadonlySet<string>, nowMs: number): readonly string[] {
-    const gone = lost.filter((ident) => !running.has(attachmentOf(ident)?.containerId ?? ''));
+    const gone = lost.filter(
+      (ident) => !running.has(parseCniAttachmentId(ident)?.containerId ?? ''),
+    );
     this.#since = new Map(gone.map((ident) => [ident, this.#since.get(ident) ?? nowMs]));
     return gone.filter((ident) => nowMs - (this.#since.get(ident) ?? nowMs) >= GRACE_PERIOD_MS);
   }

@@ -1,6 +1,6 @@
 /** A cache of this node's pods, fed by a watch on the API server. */
 import { z } from 'zod';
-import { conditions, runtimeUidOf, STATIC_POD_UID } from '../client/object-parts.js';
+import { conditionsSchema, podRuntimeUid, STATIC_POD_UID } from '../client/object-parts.js';
 import type { ReflectorSink } from '../client/reflector.js';
 import { POD_NETWORK, type PodCondition } from '../client/second-network-annotation.js';
 
@@ -19,7 +19,7 @@ const podSchema = z.object({
   status: z
     .object({
       phase: z.string().nullish(),
-      conditions,
+      conditions: conditionsSchema,
     })
     .nullish(),
 });
@@ -36,7 +36,7 @@ export interface NodePod {
   readonly annotation: string | undefined;
   readonly hostNetwork: boolean;
   /** Whether the pod has finished or is being deleted. */
-  readonly isEnding: boolean;
+  readonly isTerminating: boolean;
   /** Whether the pod is in the Running phase. */
   readonly hasStarted: boolean;
   readonly isReady: boolean;
@@ -113,9 +113,10 @@ export class NodePods implements ReflectorSink {
       name,
       uid,
       hostNetwork: spec.hostNetwork ?? false,
-      runtimeUid: runtimeUidOf(uid, annotations?.[STATIC_POD_UID]),
+      runtimeUid: podRuntimeUid(uid, annotations?.[STATIC_POD_UID]),
       annotation: annotations?.[POD_NETWORK],
-      isEnding: /^(Succeeded|Failed)$/.test(phase) || (metadata.deletionTimestamp ?? '') !== '',
+      isTerminating:
+        /^(Succeeded|Failed)$/.test(phase) || (metadata.deletionTimestamp ?? '') !== '',
       hasStarted: phase === 'Running',
       isReady: conditions.some(({ type, status }) => type === 'Ready' && status === 'True'),
       labels: new Map(Object.entries(metadata.labels ?? {})),

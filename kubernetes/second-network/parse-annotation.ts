@@ -5,10 +5,10 @@
 import { INTERFACE_NAME } from '../../api/cni.js';
 import { RequestError } from '../../core/errors.js';
 import { toIp } from '../../core/ip.js';
-import { clip } from '../../core/text.js';
+import { truncateText } from '../../core/text.js';
 
 /** The interface that a pod requests. A null field is chosen automatically. */
-export interface Wish {
+export interface PodInterfaceRequest {
   readonly ip: string | null;
   readonly mac: string | null;
   readonly interfaceName: string | null;
@@ -20,10 +20,10 @@ const MAC = /^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i;
  * Parses the annotation's value. Returns null if the annotation is missing, empty or disabled.
  * @throws {RequestError} `annotation-invalid`
  */
-export function parseWish(annotation: string | undefined): Wish | null {
+export function parseNetworkAnnotation(annotation: string | undefined): PodInterfaceRequest | null {
   const tokens = (annotation ?? '').split(/[\s,]+/).filter((token) => token !== '');
   if (tokens.length === 0 || /^(false|no|off)$/i.test(tokens.join())) return null;
-  const found = new Map<keyof Wish, string>();
+  const found = new Map<keyof PodInterfaceRequest, string>();
   for (const token of tokens) {
     if (/^true$/i.test(token)) continue;
     const field = classifyToken(token);
@@ -32,16 +32,16 @@ export function parseWish(annotation: string | undefined): Wish | null {
         'expected "true", or an IP address, a MAC address or an interface name (at most one of each)';
       throw new RequestError(
         'annotation-invalid',
-        `${expected}, got "${clip(annotation ?? '', 100)}"`,
+        `${expected}, got "${truncateText(annotation ?? '', 100)}"`,
       );
     }
     found.set(field, token);
   }
-  const of = (field: keyof Wish): string | null => found.get(field) ?? null;
+  const of = (field: keyof PodInterfaceRequest): string | null => found.get(field) ?? null;
   return { ip: of('ip'), mac: of('mac'), interfaceName: of('interfaceName') };
 }
 
-function classifyToken(token: string): keyof Wish | null {
+function classifyToken(token: string): keyof PodInterfaceRequest | null {
   if (toIp(token) !== null) return 'ip';
   if (MAC.test(token)) return 'mac';
   return INTERFACE_NAME.test(token) && token !== 'lo' ? 'interfaceName' : null;

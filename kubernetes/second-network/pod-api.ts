@@ -1,6 +1,6 @@
 /** Writes pod status conditions and events for the second network to the API server. */
 
-import type { ApiClient } from '../client/client.js';
+import type { KubernetesClient } from '../client/client.js';
 import type { PodCondition } from '../client/second-network-annotation.js';
 import type { NodePod } from './node-pods.js';
 
@@ -8,23 +8,23 @@ import type { NodePod } from './node-pods.js';
  * Maximum number of concurrent requests to the API server. A node may start a hundred pods after a
  * reboot.
  */
-export const MAX_CALLS = 8;
+export const MAX_CONCURRENT_API_REQUESTS = 8;
 const COMPONENT = 'weave-net';
 const NOT_FOUND = 404;
 const CONFLICT = 409;
 
 export class PodApi {
-  readonly #client: ApiClient;
+  readonly #client: KubernetesClient;
   readonly #nodeName: string;
 
-  constructor(client: ApiClient, nodeName: string) {
+  constructor(client: KubernetesClient, nodeName: string) {
     this.#client = client;
     this.#nodeName = nodeName;
   }
 
   /**
    * Sets a condition in a pod's status. This has no effect if the pod was deleted or replaced.
-   * @throws {ApiFailure} If the API server rejects the request for another reason.
+   * @throws {KubernetesApiError} If the API server rejects the request for another reason.
    */
   async setCondition({ namespace, name, uid }: NodePod, condition: PodCondition): Promise<void> {
     const lastTransitionTime = now();
@@ -32,7 +32,7 @@ export class PodApi {
     const call = this.#client.json({
       method: 'PATCH',
       path: `${podsPath(namespace)}/${encodeURIComponent(name)}/status`,
-      right: 'patch pods/status',
+      permission: 'patch pods/status',
       body: {
         type: 'application/strategic-merge-patch+json',
         value: { metadata: { uid }, status: { conditions } },
@@ -46,7 +46,7 @@ export class PodApi {
 
   /**
    * Records an event for a pod, which `kubectl describe pod` shows.
-   * @throws {ApiFailure} If the API server rejects the request.
+   * @throws {KubernetesApiError} If the API server rejects the request.
    */
   async addEvent(pod: NodePod, type: 'Normal' | 'Warning', reason: string, message: string) {
     const { namespace, name, uid } = pod;
@@ -54,7 +54,7 @@ export class PodApi {
     await this.#client.json({
       method: 'POST',
       path: `/api/v1/namespaces/${encodeURIComponent(namespace)}/events`,
-      right: 'create events',
+      permission: 'create events',
       body: {
         type: 'application/json',
         value: {

@@ -6,12 +6,12 @@
 import { errorText } from '../../core/errors.js';
 import {
   connectedCondition,
+  notConnectedCondition,
   type PodCondition,
   type PodInterface,
-  refusedCondition,
 } from '../client/second-network-annotation.js';
 import type { NodePod } from './node-pods.js';
-import { parseWish, type Wish } from './parse-annotation.js';
+import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
 
 const FIRST_RETRY_MS = 1_000;
 const MAX_RETRY_MS = 30_000;
@@ -22,7 +22,7 @@ const LOST = "the pod's interface on the second network is gone";
 /**
  * An interface and its owning pod, which is identified by its runtime UID or by `NAMESPACE/NAME`.
  */
-export type FiledInterface = PodInterface & { readonly pod: string };
+export type OwnedPodInterface = PodInterface & { readonly pod: string };
 
 /** A local pod together with its interfaces on the second network. */
 export interface ConnectedNodePod {
@@ -34,8 +34,8 @@ export interface PodTasks {
   readonly connected: readonly ConnectedNodePod[];
   /** The number of pods that have requested an interface but don't have one. */
   readonly waiting: number;
-  readonly connect: readonly { readonly pod: NodePod; readonly wish: Wish }[];
-  readonly tell: readonly { readonly pod: NodePod; readonly condition: PodCondition }[];
+  readonly connect: readonly { readonly pod: NodePod; readonly wish: PodInterfaceRequest }[];
+  readonly statusUpdates: readonly { readonly pod: NodePod; readonly condition: PodCondition }[];
 }
 
 interface Failure {
@@ -44,7 +44,7 @@ interface Failure {
   readonly untilMs: number;
 }
 
-export class PodReview {
+export class PodReconciler {
   /** The last attach failure for each pod UID. BOUNDED by the number of pods on the node. */
   readonly #failures = new Map<string, Failure>();
   /**
@@ -56,7 +56,7 @@ export class PodReview {
   /** Returns the work that is due, given the local pods and all of their existing interfaces. */
   due(
     pods: readonly NodePod[],
-    ownedInterfaces: readonly FiledInterface[],
+    ownedInterfaces: readonly OwnedPodInterface[],
     nowMs: number,
   ): PodTasks {
     const currentUids = new Set(pods.map(({ uid }) => uid));
@@ -67,11 +67,11 @@ export class PodReview {
     // interface as lost.
     const isCertain = ownedInterfaces.every(({ pod }) => pod !== '');
     const connect: PodTasks['connect'][number][] = [];
-    const tell: PodTasks['tell'][number][] = [];
+    const tell: PodTasks['statusUpdates'][number][] = [];
     const connected: ConnectedNodePod[] = [];
     let waiting = 0;
     for (const pod of pods) {
-      if (pod.isEnding) continue;
+      if (pod.isTerminating) continue;
       const names = [pod.runtimeUid, `${pod.namespace}/${pod.name}`];
       const own = ownedInterfaces.filter((one) => names.includes(one.pod));
       const [wish, fault] = own.length > 0 ? [null, null] : validateRequest(pod);
@@ -84,10 +84,11 @@ export class PodReview {
       if (wish !== null && nowMs >= (failure?.untilMs ?? 0)) connect.push({ pod, wish });
       const isLost = isCertain && wish === null && pod.condition?.status === 'True';
       const why = fault ?? (isLost ? LOST : (failure?.fault ?? null));
-      const condition = own.length > 0 ? connectedCondition(own) : why && refusedCondition(why);
+      const condition =
+        own.length > 0 ? connectedCondition(own) : why && notConnectedCondition(why);
       if (condition && this.#needsUpdate(pod, condition, nowMs)) tell.push({ pod, condition });
     }
-    return { connected, waiting, connect, tell };
+    return { connected, waiting, connect, statusUpdates: tell };
   }
 
   /**
@@ -101,7 +102,7 @@ export class PodReview {
   }
 
   /** Records that the API server has accepted a pod's status update. */
-  handleTold(uid: string, condition: PodCondition, nowMs: number): void {
+  handleStatusWritten(uid: string, condition: PodCondition, nowMs: number): void {
     this.#written.set(uid, { text: conditionKey(condition), untilMs: nowMs + WATCH_LAG_MS });
   }
 
@@ -119,9 +120,9 @@ const conditionKey = ({ status, message }: PodCondition): string => `${status} $
 function validateRequest({
   annotation,
   hostNetwork,
-}: NodePod): readonly [Wish | null, string | null] {
+}: NodePod): readonly [PodInterfaceRequest | null, string | null] {
   try {
-    const wish = parseWish(annotation);
+    const wish = parseNetworkAnnotation(annotation);
     if (wish === null || !hostNetwork) return [wish, null];
     return [null, 'a pod on the host network cannot have its own interface'];
   } catch (error) {

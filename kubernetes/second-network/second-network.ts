@@ -18,8 +18,8 @@ import { errorText } from '../../core/errors.js';
 import type { Scheduler } from '../../core/io/scheduler.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { NamesControl } from '../../workloads/names/names-control.js';
-import type { ApiClient } from '../client/client.js';
-import type { FollowedKind } from '../client/follower.js';
+import type { KubernetesClient } from '../client/client.js';
+import type { WatchedResource } from '../client/resource-watcher.js';
 import { POD_NETWORK, type PodInterface } from '../client/second-network-annotation.js';
 import { CriClient } from '../runtime/cri-client.js';
 import { findRuntime } from '../runtime/find-runtime.js';
@@ -29,11 +29,11 @@ import { type PodConnections, PodConnector } from './connect-pods.js';
 import { inParallel } from './in-parallel.js';
 import { LostAttachments } from './lost-attachments.js';
 import { type NodePod, NodePods } from './node-pods.js';
-import { parseWish, type Wish } from './parse-annotation.js';
-import { MAX_CALLS, PodApi } from './pod-api.js';
+import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
+import { MAX_CONCURRENT_API_REQUESTS, PodApi } from './pod-api.js';
 import { PodNames } from './pod-names.js';
-import { PodReview, type PodTasks } from './pod-tasks.js';
-import { NamedServices, slicesOf } from './service-slices.js';
+import { PodReconciler, type PodTasks } from './pod-tasks.js';
+import { AnnotatedServices, buildEndpointSlices } from './service-slices.js';
 import { SliceWriter } from './slice-writer.js';
 
 const RECONCILE_INTERVAL_MS = 500;
@@ -54,7 +54,7 @@ export interface SecondNetworkOptions {
 }
 
 export interface SecondNetworkDeps {
-  readonly client: ApiClient;
+  readonly client: KubernetesClient;
   readonly env: Pick<Env, 'clock' | 'log' | 'health'>;
 }
 
@@ -63,12 +63,12 @@ export class SecondNetwork implements NriListener {
   readonly #deps: SecondNetworkDeps;
   readonly #api: PodApi;
   readonly #nri: NriClient;
-  readonly #reconciler = new PodReview();
+  readonly #reconciler = new PodReconciler();
   readonly #lost = new LostAttachments();
   readonly pods: NodePods;
   /** The resource kinds to watch while the router is running. */
-  readonly kinds: readonly FollowedKind[];
-  readonly #services: NamedServices;
+  readonly kinds: readonly WatchedResource[];
+  readonly #services: AnnotatedServices;
   readonly #slices: SliceWriter;
   #cni: PodConnections | null = null;
   #names: PodNames | null = null;
@@ -103,7 +103,7 @@ export class SecondNetwork implements NriListener {
       },
     });
     this.#slices = new SliceWriter(deps.client, nodeName);
-    this.#services = new NamedServices(
+    this.#services = new AnnotatedServices(
       () => this.#scheduleReconcile(),
       (reason) => {
         const text = `pod names in cluster DNS may be stale: ${reason}`;
@@ -168,7 +168,7 @@ export class SecondNetwork implements NriListener {
 
   async handleRun(sandbox: Sandbox): Promise<void> {
     const known = this.pods.find(sandbox.uid);
-    const wish = parseWish(known?.annotation ?? sandbox.annotations.get(POD_NETWORK));
+    const wish = parseNetworkAnnotation(known?.annotation ?? sandbox.annotations.get(POD_NETWORK));
     if (wish === null || sandbox.netns === null) return;
     if (this.#connector === null) {
       await new Promise<void>((resolve) => this.#waiting.push(resolve));
@@ -201,7 +201,7 @@ export class SecondNetwork implements NriListener {
     this.#reconcileAtMs = nowMs + (tasks.waiting > 0 ? 0 : IDLE_INTERVAL_MS);
     const results = await Promise.allSettled([
       this.#connectAll(tasks.connect),
-      this.#writeConditions(tasks.tell),
+      this.#writeConditions(tasks.statusUpdates),
       this.#names?.update(tasks.connected),
       this.#writeEndpointSlices(tasks.connected),
     ]);
@@ -231,7 +231,7 @@ export class SecondNetwork implements NriListener {
   async #writeEndpointSlices(pods: PodTasks['connected']): Promise<void> {
     const services = this.#services.all;
     const node = await this.#slices.node();
-    await this.#slices.write(slicesOf(services, pods, node));
+    await this.#slices.write(buildEndpointSlices(services, pods, node));
   }
 
   /**
@@ -252,7 +252,7 @@ export class SecondNetwork implements NriListener {
 
   async #connect(
     pod: NodePod,
-    wish: Wish,
+    wish: PodInterfaceRequest,
     found: Omit<Sandbox, 'netns'>,
     runtime: CriClient,
   ): Promise<void> {
@@ -260,7 +260,7 @@ export class SecondNetwork implements NriListener {
     const name = `${pod.namespace}/${pod.name}`;
     this.#connecting.add(pod.uid);
     try {
-      const sandbox = { ...found, netns: await runtime.netnsOf(found.id) };
+      const sandbox = { ...found, netns: await runtime.sandboxNetns(found.id) };
       const signal = AbortSignal.timeout(CNI_TIMEOUT_MS);
       const interfaces = (await this.#connector?.connect(sandbox, wish, signal)) ?? [];
       if (pod.hasStarted && interfaces.length > 0) this.#recordLateAttach(pod, interfaces);
@@ -282,12 +282,12 @@ export class SecondNetwork implements NriListener {
     return new CriClient(runtime.socketPath);
   }
 
-  async #writeConditions(tasks: PodTasks['tell']): Promise<void> {
-    await inParallel(tasks, MAX_CALLS, async ({ pod, condition }) => {
+  async #writeConditions(tasks: PodTasks['statusUpdates']): Promise<void> {
+    await inParallel(tasks, MAX_CONCURRENT_API_REQUESTS, async ({ pod, condition }) => {
       await this.#api.setCondition(pod, condition);
       const { status, message } = condition;
       if (status === 'False') this.#recordEvent(pod, 'Warning', 'NetworkFailed', message ?? '');
-      this.#reconciler.handleTold(pod.uid, condition, this.#deps.env.clock.nowMs());
+      this.#reconciler.handleStatusWritten(pod.uid, condition, this.#deps.env.clock.nowMs());
     });
   }
 

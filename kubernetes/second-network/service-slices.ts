@@ -24,7 +24,7 @@ const serviceSchema = z.object({
   spec: z.object({ publishNotReadyAddresses: z.boolean().nullish() }).nullish(),
 });
 
-export interface NamedService {
+export interface AnnotatedService {
   readonly namespace: string;
   readonly name: string;
   readonly uid: string;
@@ -35,10 +35,10 @@ export interface NamedService {
 }
 
 /** A cache of the Services that have the second-network annotation. */
-export class NamedServices implements ReflectorSink {
+export class AnnotatedServices implements ReflectorSink {
   readonly #onChange: () => void;
   /** Services by UID. BOUNDED by the reflector's object limit. */
-  #services = new Map<string, NamedService>();
+  #services = new Map<string, AnnotatedService>();
   readonly failing: ReflectorSink['failing'];
 
   constructor(onChange: () => void, failing: ReflectorSink['failing']) {
@@ -46,7 +46,7 @@ export class NamedServices implements ReflectorSink {
     this.failing = failing;
   }
 
-  get all(): readonly NamedService[] {
+  get all(): readonly AnnotatedService[] {
     return [...this.#services.values()];
   }
 
@@ -76,7 +76,7 @@ export class NamedServices implements ReflectorSink {
 }
 
 /** Parses a Service. Returns an empty array if its annotation is missing or disabled. */
-function parseService(object: unknown): NamedService[] {
+function parseService(object: unknown): AnnotatedService[] {
   const { data } = serviceSchema.safeParse(object);
   const text = data?.metadata.annotations?.[POD_NETWORK]?.trim();
   if (data === undefined || !text || /^(false|no|off)$/i.test(text)) return [];
@@ -103,8 +103,8 @@ export const nodeLabel = (node: string): string => `${POD_NETWORK}-node=${shortH
  * Builds the EndpointSlices that this node should have, ready for server-side apply. There is one
  * for each Service and IP family that has local pods.
  */
-export function slicesOf(
-  services: readonly NamedService[],
+export function buildEndpointSlices(
+  services: readonly AnnotatedService[],
   pods: readonly ConnectedNodePod[],
   node: { readonly name: string; readonly uid: string },
 ): ServiceSlice[] {
@@ -123,7 +123,7 @@ export function slicesOf(
 }
 
 function buildEndpoint(
-  { areAllReady }: NamedService,
+  { areAllReady }: AnnotatedService,
   { pod, interfaces }: ConnectedNodePod,
   family: 'IPv4' | 'IPv6',
 ) {
@@ -144,7 +144,7 @@ function buildEndpoint(
 }
 
 function buildSlice(
-  { namespace, name }: NamedService,
+  { namespace, name }: AnnotatedService,
   addressType: 'IPv4' | 'IPv6',
   endpoints: ReturnType<typeof buildEndpoint>,
   node: { readonly name: string; readonly uid: string },

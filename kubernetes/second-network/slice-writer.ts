@@ -1,8 +1,8 @@
 /** Keeps this node's EndpointSlices on the API server in sync with the desired state. */
 import { z } from 'zod';
-import { type ApiClient, ApiFailure } from '../client/client.js';
+import { KubernetesApiError, type KubernetesClient } from '../client/client.js';
 import { inParallel } from './in-parallel.js';
-import { MAX_CALLS } from './pod-api.js';
+import { MAX_CONCURRENT_API_REQUESTS } from './pod-api.js';
 import { nodeLabel, type ServiceSlice } from './service-slices.js';
 
 const GROUP = '/apis/discovery.k8s.io/v1';
@@ -21,7 +21,7 @@ const slicePath = ({ namespace, name }: { readonly namespace: string; readonly n
  * retried.
  */
 export class SliceWriter {
-  readonly #client: Pick<ApiClient, 'json'>;
+  readonly #client: Pick<KubernetesClient, 'json'>;
   readonly #nodeName: string;
   /**
    * The JSON last written for each slice, keyed by API path. Null until the existing slices have
@@ -30,7 +30,7 @@ export class SliceWriter {
   #written: Map<string, string> | null = null;
   #nodeUid: string | null = null;
 
-  constructor(client: Pick<ApiClient, 'json'>, nodeName: string) {
+  constructor(client: Pick<KubernetesClient, 'json'>, nodeName: string) {
     this.#client = client;
     this.#nodeName = nodeName;
   }
@@ -38,7 +38,7 @@ export class SliceWriter {
   async node(): Promise<{ readonly name: string; readonly uid: string }> {
     const path = `/api/v1/nodes/${encodeURIComponent(this.#nodeName)}`;
     this.#nodeUid ??= nodeSchema.parse(
-      await this.#client.json({ method: 'GET', path, right: 'get nodes' }),
+      await this.#client.json({ method: 'GET', path, permission: 'get nodes' }),
     ).metadata.uid;
     return { name: this.#nodeName, uid: this.#nodeUid };
   }
@@ -51,7 +51,7 @@ export class SliceWriter {
     const written = await this.#listOwn();
     const wanted = new Map(slices.map((one) => [slicePath(one.metadata), one]));
     const paths = [...new Set([...wanted.keys(), ...written.keys()])];
-    await inParallel(paths, MAX_CALLS, async (path) => {
+    await inParallel(paths, MAX_CONCURRENT_API_REQUESTS, async (path) => {
       const value = wanted.get(path);
       if (value === undefined) await this.#delete(path);
       else if (written.get(path) !== JSON.stringify(value)) await this.#apply(path, value);
@@ -64,16 +64,16 @@ export class SliceWriter {
     await this.#client.json({
       method: 'PATCH',
       path,
-      right: 'patch endpointslices',
+      permission: 'patch endpointslices',
       query: new URLSearchParams({ fieldManager: 'weave-net', force: 'true' }),
       body: { type: 'application/apply-patch+yaml', value },
     });
   }
 
   async #delete(path: string): Promise<void> {
-    const call = { method: 'DELETE', path, right: 'delete endpointslices' } as const;
+    const call = { method: 'DELETE', path, permission: 'delete endpointslices' } as const;
     await this.#client.json(call).catch((error: unknown) => {
-      if (!(error instanceof ApiFailure) || error.status !== NOT_FOUND) throw error;
+      if (!(error instanceof KubernetesApiError) || error.status !== NOT_FOUND) throw error;
     });
   }
 
@@ -82,7 +82,7 @@ export class SliceWriter {
     const found = await this.#client.json({
       method: 'GET',
       path: `${GROUP}/endpointslices`,
-      right: 'list endpointslices',
+      permission: 'list endpointslices',
       query: new URLSearchParams({ labelSelector: nodeLabel(this.#nodeName) }),
     });
     const paths = listSchema.parse(found).items.map(({ metadata }) => slicePath(metadata));

@@ -31,9 +31,9 @@
  *   others    rest: length u8 ‖ channel each
  */
 import { ByteReader, ByteWriter, concatBytes, fromUtf8, utf8 } from '../../core/bytes.js';
-import { digestOfNumbers } from '../../core/crypto/digest.js';
+import { hashNumbers } from '../../core/crypto/digest.js';
 import { DecodeError } from '../../core/errors.js';
-import type { AnyChannel, GossipData, StateParts } from '../gossip-channel.js';
+import type { DigestibleState, GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
 /** Feature map key whose value is a space-separated list of supported digest protocol versions. */
 export const DIGESTS_FEATURE = 'Digests';
@@ -60,11 +60,11 @@ export const MAX_DIGESTS_BYTES = 512 * 1024;
 const MAX_BATCHED_COMPARES = 16;
 /** Maximum number of parts that a pending message requests. The next comparison finds the rest. */
 const MAX_WANTED = 65_536;
-const NO_PARTS: StateParts = { digests: () => new Map(), stateOf: () => null };
+const NO_PARTS: DigestibleState = { digests: () => new Map(), stateOf: () => null };
 
 interface Message {
   readonly step: Step;
-  readonly channel: AnyChannel | string;
+  readonly channel: PartialGossipChannel | string;
   /** The number of buckets. */
   readonly count: number;
   /** Bucket numbers for `ask`, or the keys of the requested parts for `want`. */
@@ -112,7 +112,7 @@ class PendingDigests implements GossipData {
 }
 
 /** The response to a digest message. `state` is sent before `reply`. */
-export interface DigestAnswer {
+export interface DigestResponse {
   readonly channel: string;
   readonly state: GossipData | null;
   readonly reply: GossipData | null;
@@ -121,24 +121,27 @@ export interface DigestAnswer {
 /**
  * Returns true if the channel has state to compare. Otherwise the neighbour starts the comparison.
  */
-export const hasParts = ({ parts }: AnyChannel): boolean => (parts?.digests().size ?? 0) > 0;
+export const hasStateToCompare = ({ parts }: PartialGossipChannel): boolean =>
+  (parts?.digests().size ?? 0) > 0;
 
 /** Creates the `compare` message that starts a comparison. */
-export const compareState = (channel: AnyChannel, count = 1): GossipData =>
+export const createCompareMessage = (channel: PartialGossipChannel, count = 1): GossipData =>
   toGossipData({ step: 'compare', channel, count, chosen: new Set() });
 
 /**
  * Creates an `others` message, which asks the neighbour to compare every channel not listed in
  * `done`.
  */
-export const compareOthers = (done: readonly string[]): GossipData =>
+export const createCompareRemainingMessage = (done: readonly string[]): GossipData =>
   toGossipData({ step: 'others', channel: '', count: 0, chosen: new Set(), done });
 
 /** Creates a `want` message, which requests parts that are known to differ at the neighbour. */
-export const askForParts = (channel: AnyChannel, keys: ReadonlySet<number>): GossipData =>
-  toGossipData({ step: 'want', channel, count: 0, chosen: keys });
+export const createPartsRequest = (
+  channel: PartialGossipChannel,
+  keys: ReadonlySet<number>,
+): GossipData => toGossipData({ step: 'want', channel, count: 0, chosen: keys });
 
-function bucketsFor({ parts }: AnyChannel): number {
+function bucketsFor({ parts }: PartialGossipChannel): number {
   const wanted = Math.ceil((parts?.digests().size ?? 0) / PARTS_PER_BUCKET);
   return Math.min(2 ** Math.ceil(Math.log2(Math.max(1, wanted))), MAX_BUCKETS);
 }
@@ -147,13 +150,13 @@ function bucketsFor({ parts }: AnyChannel): number {
  * Processes a digest payload and returns the responses to send.
  * @throws {DecodeError} With code `digests-invalid` or `truncated`.
  */
-export function answerDigests(
+export function respondToDigests(
   payload: Uint8Array,
-  channels: ReadonlyMap<string, AnyChannel>,
-): DigestAnswer[] {
+  channels: ReadonlyMap<string, PartialGossipChannel>,
+): DigestResponse[] {
   if (payload.length > MAX_DIGESTS_BYTES) throw invalid(`${payload.length} bytes`);
   const reader = new ByteReader(payload);
-  const answers: DigestAnswer[] = [];
+  const answers: DigestResponse[] = [];
   do {
     if (answers.length >= MAX_BATCHED_COMPARES) throw invalid('too many steps');
     answers.push(answerNext(reader, channels));
@@ -161,7 +164,10 @@ export function answerDigests(
   return answers;
 }
 
-function answerNext(reader: ByteReader, channels: ReadonlyMap<string, AnyChannel>): DigestAnswer {
+function answerNext(
+  reader: ByteReader,
+  channels: ReadonlyMap<string, PartialGossipChannel>,
+): DigestResponse {
   const step = STEPS[reader.u8()];
   if (step === undefined) throw invalid('unknown step');
   const name = fromUtf8(reader.bytes(reader.u8()));
@@ -170,8 +176,10 @@ function answerNext(reader: ByteReader, channels: ReadonlyMap<string, AnyChannel
   if (step === 'others') {
     const done = new Set<string>();
     while (reader.remaining > 0) done.add(fromUtf8(reader.bytes(reader.u8())));
-    const rest = [...channels.values()].filter((one) => hasParts(one) && !done.has(one.name));
-    const replies = rest.map((one) => compareState(one));
+    const rest = [...channels.values()].filter(
+      (one) => hasStateToCompare(one) && !done.has(one.name),
+    );
+    const replies = rest.map((one) => createCompareMessage(one));
     return { ...nothing, reply: replies.reduce<GossipData | null>(merged, null) };
   }
   if (step === 'whole') return { ...nothing, state: channel?.completeState?.() ?? null };
@@ -195,7 +203,7 @@ function answerNext(reader: ByteReader, channels: ReadonlyMap<string, AnyChannel
     for (let i = 0; i < count; i++) if (reader.u64be() !== sums[i]) chosen.add(i);
     if (chosen.size === 0) return nothing;
     const buckets = bucketsFor(channel);
-    if (count < buckets) return { ...nothing, reply: compareState(channel, buckets) };
+    if (count < buckets) return { ...nothing, reply: createCompareMessage(channel, buckets) };
     return { ...nothing, reply: toGossipData({ step: 'ask', channel, count, chosen }) };
   }
   for (let left = reader.u16be(); left > 0; left--) chosen.add(reader.u16be());
@@ -212,7 +220,11 @@ function answerNext(reader: ByteReader, channels: ReadonlyMap<string, AnyChannel
     if (!ours.has(key)) lacking.add(key);
   }
   const state = lacking.size === 0 ? null : channel.parts.stateOf(lacking);
-  return { channel: name, state, reply: wanted.size === 0 ? null : askForParts(channel, wanted) };
+  return {
+    channel: name,
+    state,
+    reply: wanted.size === 0 ? null : createPartsRequest(channel, wanted),
+  };
 }
 
 function boundedUnion(some: ReadonlySet<number>, others: ReadonlySet<number>): ReadonlySet<number> {
@@ -249,7 +261,7 @@ function encodeMessage(message: Message): Uint8Array {
     for (const key of chosen) writer.u48be(key);
     return writer.finish();
   }
-  const { parts = NO_PARTS } = channel as AnyChannel;
+  const { parts = NO_PARTS } = channel as PartialGossipChannel;
   const digests = parts.digests();
   writer.u16be(count);
   if (step === 'compare') {
@@ -273,7 +285,7 @@ function bucketSums(digests: ReadonlyMap<number, bigint>, count: number): BigUin
   for (const [key, digest] of digests) {
     const bucket = key % count;
     const [high, low] = [Number(digest >> 32n), Number(digest & 0xffff_ffffn)];
-    const sum = digestOfNumbers(key, Math.floor(key / 0x1_0000_0000), high, low);
+    const sum = hashNumbers(key, Math.floor(key / 0x1_0000_0000), high, low);
     sums[bucket] = (sums[bucket] as bigint) ^ sum;
   }
   return sums;

@@ -8,13 +8,13 @@
  *   offerBroadcast ──> [slot per source]     ├─ per channel ─> next() ─> one message
  *   offerUnicast ──> [queue of payloads]     ┘
  */
-import { compact } from '../../core/bytes.js';
+import { compactBytes } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { GossipMessage } from '../control-message.js';
 import type { GossipData } from '../gossip-channel.js';
 
 /** Maximum number of unicasts queued per connection. Further unicasts are dropped. */
-export const MAX_UNICASTS = 4096;
+export const MAX_QUEUED_UNICASTS = 4096;
 /** Maximum total size of queued unicasts. This exceeds the largest message, so any message fits. */
 const MAX_UNICAST_BYTES = 16 * 1024 * 1024;
 
@@ -46,14 +46,14 @@ interface ChannelSlots {
   readonly broadcasts: Map<PeerName, GossipData>;
 }
 
-export class GossipSlots {
+export class GossipSendQueue {
   readonly #localPeer: PeerName;
   readonly #isShort: boolean;
   /**
-   * Pending data by channel name. BOUNDED by the number of registered channels plus MAX_SURROGATES.
+   * Pending data by channel name. BOUNDED by the number of registered channels plus MAX_SURROGATE_CHANNELS.
    */
   readonly #channels = new Map<string, ChannelSlots>();
-  /** BOUNDED by MAX_UNICASTS and MAX_UNICAST_BYTES. */
+  /** BOUNDED by MAX_QUEUED_UNICASTS and MAX_UNICAST_BYTES. */
   readonly #unicasts: GossipMessage[] = [];
   #unicastBytes = 0;
   #unicastsInARow = 0;
@@ -100,10 +100,10 @@ export class GossipSlots {
     payload: Uint8Array,
   ): boolean {
     const full =
-      this.#unicasts.length >= MAX_UNICASTS ||
+      this.#unicasts.length >= MAX_QUEUED_UNICASTS ||
       this.#unicastBytes + payload.length > MAX_UNICAST_BYTES;
     if (full) return false;
-    const held = compact(payload);
+    const held = compactBytes(payload);
     this.#unicasts.push({ kind: 'unicast', channel, source, destination, payload: held });
     this.#unicastBytes += held.length;
     return true;

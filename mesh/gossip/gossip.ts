@@ -7,25 +7,25 @@ import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
 import type { GossipMessage } from '../control-message.js';
-import type { AnyChannel, GossipData, LinkSender } from '../gossip-channel.js';
+import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import {
-  answerDigests,
-  askForParts,
-  compareOthers,
-  compareState,
+  createCompareMessage,
+  createCompareRemainingMessage,
+  createPartsRequest,
   DIGESTS_CHANNEL,
-  hasParts,
+  hasStateToCompare,
+  respondToDigests,
 } from './digests.js';
-import { GossipSlots } from './gossip-slots.js';
-import { LARGE_BYTES, LargeMessages } from './large-messages.js';
-import { SURROGATE_MEMORY_MS, SurrogateChannel } from './surrogate-channel.js';
+import { GossipSendQueue } from './gossip-slots.js';
+import { LARGE_MESSAGE_BYTES, LargeMessageQueue } from './large-messages.js';
+import { SURROGATE_DEDUP_WINDOW_MS, SurrogateChannel } from './surrogate-channel.js';
 
 /** Maximum number of unknown channels that this router relays. Real networks have at most two. */
-export const MAX_SURROGATES = 32;
+export const MAX_SURROGATE_CHANNELS = 32;
 /** Maximum length of a channel name. Messages with longer names are dropped. */
 const MAX_CHANNEL_NAME_LENGTH = 256;
 /** Memory limit for the pending data of all connections combined (see `shedExcess`). */
-export const MAX_HELD_BYTES = 256 * 1024 * 1024;
+export const MAX_PENDING_GOSSIP_BYTES = 256 * 1024 * 1024;
 /** How often the complete state of all channels is sent to random neighbours. */
 export const GOSSIP_INTERVAL_MS = 30_000;
 /**
@@ -58,7 +58,7 @@ export interface GossipOptions {
   readonly localPeer: PeerName;
 }
 
-export interface GossipModules {
+export interface GossipDeps {
   /** Returns the current routes, recalculating them if the topology has changed. */
   routes(): GossipRoutes;
   /** Returns the neighbours that have few other links from which to receive gossip. */
@@ -71,18 +71,18 @@ export interface GossipModules {
 
 export class Gossip {
   readonly #localPeer: PeerName;
-  readonly #modules: GossipModules;
+  readonly #deps: GossipDeps;
   /** Registered channels by name. BOUNDED by the number of components that use gossip. */
-  readonly #channels = new Map<string, AnyChannel>();
-  /** Relay-only channels by name. BOUNDED by MAX_SURROGATES. */
+  readonly #channels = new Map<string, PartialGossipChannel>();
+  /** Relay-only channels by name. BOUNDED by MAX_SURROGATE_CHANNELS. */
   readonly #surrogates = new Map<string, SurrogateChannel>();
   /** Outgoing queues by connection ID. BOUNDED by the number of admitted connections. */
-  readonly #slots = new Map<number, GossipSlots>();
+  readonly #slots = new Map<number, GossipSendQueue>();
   /** Reply rate limiters for the connections that support digests. BOUNDED like #slots. */
   readonly #comparing = new Map<number, TokenBucket>();
   /** Connections with pending data. BOUNDED like #slots. */
   readonly #pending = new Set<number>();
-  readonly #large = new LargeMessages();
+  readonly #large = new LargeMessageQueue();
   readonly #counters = {
     'gossip-received': 0,
     'gossip-broadcasts-received': 0,
@@ -102,9 +102,9 @@ export class Gossip {
     'gossip-digests-too-often': 0,
   };
 
-  constructor(options: GossipOptions, modules: GossipModules) {
+  constructor(options: GossipOptions, deps: GossipDeps) {
     this.#localPeer = options.localPeer;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** Event counters, keyed by stable name. */
@@ -112,7 +112,7 @@ export class Gossip {
     return this.#counters;
   }
 
-  register(channel: AnyChannel): LinkSender {
+  register(channel: PartialGossipChannel): TopologyGossipSender {
     this.#channels.set(channel.name, channel);
     this.#surrogates.delete(channel.name);
     return {
@@ -121,17 +121,17 @@ export class Gossip {
       broadcast: (data) => this.#spreadBroadcast(channel.name, this.#localPeer, data),
       neighbours: (data) => this.#spreadGossip(channel.name, null, data),
       neighbour: (peer, data) => this.#slotsTo(peer)?.offerGossip(channel.name, data),
-      some: (data, count) => this.#spreadGossip(channel.name, null, data, count),
+      spreadLimited: (data, count) => this.#spreadGossip(channel.name, null, data, count),
       compare: (peers) => {
-        const chosen = peers === null ? null : [...peers].map(this.#modules.connectionTo);
+        const chosen = peers === null ? null : [...peers].map(this.#deps.connectionTo);
         for (const connId of chosen ?? this.#comparing.keys()) {
           if (connId !== undefined && this.#comparing.has(connId)) this.#compare(connId, channel);
         }
       },
       fetch: (peer, keys) => {
-        const connId = this.#modules.connectionTo(peer);
+        const connId = this.#deps.connectionTo(peer);
         if (connId === undefined || !this.#comparing.has(connId)) return;
-        this.#offerState(connId, DIGESTS_CHANNEL, askForParts(channel, keys));
+        this.#offerState(connId, DIGESTS_CHANNEL, createPartsRequest(channel, keys));
       },
     };
   }
@@ -142,7 +142,7 @@ export class Gossip {
    */
   addConnection(connId: number, comparesDigests: boolean, nowMs: number): void {
     const options = { localPeer: this.#localPeer, isShort: comparesDigests };
-    this.#slots.set(connId, new GossipSlots(options));
+    this.#slots.set(connId, new GossipSendQueue(options));
     if (comparesDigests) this.#comparing.set(connId, new TokenBucket(DIGEST_REPLY_RATE, nowMs));
   }
 
@@ -159,18 +159,19 @@ export class Gossip {
    * only the initiator starts the comparison, because one comparison updates both ends.
    * @param needsFullState Whether the neighbour was previously unreachable or has restarted.
    */
-  greet(connId: number, isInitiator: boolean, needsFullState: boolean): void {
+  syncNewConnection(connId: number, isInitiator: boolean, needsFullState: boolean): void {
     const compares = this.#comparing.has(connId);
     const compared: string[] = [];
     for (const channel of this.#channels.values()) {
       if (compares && channel.parts !== undefined) {
-        if (channel.greets !== true && !hasParts(channel)) continue;
+        if (channel.startsOwnComparison !== true && !hasStateToCompare(channel)) continue;
         compared.push(channel.name);
-        if (isInitiator && channel.greets !== true) this.#compare(connId, channel);
+        if (isInitiator && channel.startsOwnComparison !== true) this.#compare(connId, channel);
       } else if (needsFullState)
         this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
     }
-    if (compares && isInitiator) this.#offerState(connId, DIGESTS_CHANNEL, compareOthers(compared));
+    if (compares && isInitiator)
+      this.#offerState(connId, DIGESTS_CHANNEL, createCompareRemainingMessage(compared));
   }
 
   /**
@@ -179,9 +180,9 @@ export class Gossip {
    */
   spreadCompleteState(): void {
     let compared = 0;
-    const states = new Map<AnyChannel, GossipData | null>();
-    for (const peer of this.#modules.routes().randomNeighbours(null)) {
-      const connId = this.#modules.connectionTo(peer);
+    const states = new Map<PartialGossipChannel, GossipData | null>();
+    for (const peer of this.#deps.routes().randomNeighbours(null)) {
+      const connId = this.#deps.connectionTo(peer);
       if (connId === undefined) continue;
       const compares = this.#comparing.has(connId);
       if (compares && compared++ >= COMPARED_NEIGHBOURS) continue;
@@ -199,7 +200,7 @@ export class Gossip {
   /** Processes a received message. Takes ownership of the payload, which may be queued. */
   handleMessage(connId: number, message: GossipMessage, nowMs: number): void {
     const { kind, channel, payload } = message;
-    const isLarge = payload.length >= LARGE_BYTES && kind !== 'unicast';
+    const isLarge = payload.length >= LARGE_MESSAGE_BYTES && kind !== 'unicast';
     const cut = isLarge ? this.#channels.get(channel)?.cut : undefined;
     if (cut === undefined) this.#process(connId, message, () => message, nowMs);
     else if (!this.#large.add(connId, message, cut)) this.#counters['gossip-large-dropped']++;
@@ -227,7 +228,7 @@ export class Gossip {
       const part = read();
       if (part !== null) this.#dispatch(connId, part, nowMs);
     } catch (error) {
-      this.#modules.onError(connId, message, error, nowMs);
+      this.#deps.onError(connId, message, error, nowMs);
     }
   }
 
@@ -281,8 +282,8 @@ export class Gossip {
   shedExcess(): void {
     let total = 0;
     for (const connId of this.#pending) total += this.#slots.get(connId)?.heldBytes ?? 0;
-    while (total > MAX_HELD_BYTES) {
-      let most: GossipSlots | undefined;
+    while (total > MAX_PENDING_GOSSIP_BYTES) {
+      let most: GossipSendQueue | undefined;
       for (const connId of this.#pending) {
         const slots = this.#slots.get(connId);
         if (slots !== undefined && slots.heldBytes > (most?.heldBytes ?? 0)) most = slots;
@@ -294,11 +295,11 @@ export class Gossip {
     }
   }
 
-  #compare(connId: number, channel: AnyChannel): void {
+  #compare(connId: number, channel: PartialGossipChannel): void {
     if (channel.parts === undefined) {
       this.#offerState(connId, channel.name, channel.completeState?.() ?? null);
-    } else if (hasParts(channel)) {
-      this.#offerState(connId, DIGESTS_CHANNEL, compareState(channel));
+    } else if (hasStateToCompare(channel)) {
+      this.#offerState(connId, DIGESTS_CHANNEL, createCompareMessage(channel));
     }
   }
 
@@ -313,7 +314,7 @@ export class Gossip {
       this.#counters['gossip-digests-too-often']++;
       return;
     }
-    for (const { channel, state, reply } of answerDigests(payload, this.#channels)) {
+    for (const { channel, state, reply } of respondToDigests(payload, this.#channels)) {
       if (state !== null) this.#counters['gossip-digests-different']++;
       this.#offerState(connId, channel, state);
       this.#offerState(connId, DIGESTS_CHANNEL, reply);
@@ -359,13 +360,13 @@ export class Gossip {
     data: GossipData,
     maxCompared = Number.POSITIVE_INFINITY,
   ): void {
-    const chosen = new Set(this.#modules.fewLinked());
-    for (const peer of this.#modules.routes().randomNeighbours(exclude)) chosen.add(peer);
+    const chosen = new Set(this.#deps.fewLinked());
+    for (const peer of this.#deps.routes().randomNeighbours(exclude)) chosen.add(peer);
     if (exclude !== null) chosen.delete(exclude);
     const channel = data.isBulk === true ? this.#channels.get(name) : undefined;
     let compared = 0;
     for (const peer of chosen) {
-      const connId = this.#modules.connectionTo(peer);
+      const connId = this.#deps.connectionTo(peer);
       if (connId === undefined) continue;
       if (channel !== undefined && this.#comparing.has(connId)) {
         if (compared++ < maxCompared) this.#compare(connId, channel);
@@ -374,7 +375,7 @@ export class Gossip {
   }
 
   #spreadBroadcast(name: string, source: PeerName, data: GossipData): void {
-    for (const peer of this.#modules.routes().broadcastHops(source)) {
+    for (const peer of this.#deps.routes().broadcastHops(source)) {
       this.#slotsTo(peer)?.offerBroadcast(name, source, data);
     }
   }
@@ -391,8 +392,8 @@ export class Gossip {
     payload: Uint8Array,
     cameFrom: number | null,
   ): boolean {
-    const hop = this.#modules.routes().unicastHop(destination, cameFrom === null);
-    const connId = hop === undefined ? undefined : this.#modules.connectionTo(hop);
+    const hop = this.#deps.routes().unicastHop(destination, cameFrom === null);
+    const connId = hop === undefined ? undefined : this.#deps.connectionTo(hop);
     const slots = connId === undefined ? undefined : this.#slotsOf(connId);
     if (slots === undefined) {
       this.#counters['gossip-unicasts-no-route']++;
@@ -407,13 +408,13 @@ export class Gossip {
     return taken;
   }
 
-  #slotsTo(peer: PeerName): GossipSlots | undefined {
-    const connId = this.#modules.connectionTo(peer);
+  #slotsTo(peer: PeerName): GossipSendQueue | undefined {
+    const connId = this.#deps.connectionTo(peer);
     return connId === undefined ? undefined : this.#slotsOf(connId);
   }
 
   /** Returns a connection's queue and marks the connection as having pending data. */
-  #slotsOf(connId: number): GossipSlots | undefined {
+  #slotsOf(connId: number): GossipSendQueue | undefined {
     const slots = this.#slots.get(connId);
     if (slots !== undefined) this.#pending.add(connId);
     return slots;
@@ -423,18 +424,18 @@ export class Gossip {
    * Returns the registered channel or a surrogate, or undefined if the surrogate limit has been
    * reached.
    */
-  #channel(name: string, nowMs: number): AnyChannel | undefined {
+  #channel(name: string, nowMs: number): PartialGossipChannel | undefined {
     const channel = this.#channels.get(name);
     if (channel !== undefined) return channel;
-    if (this.#surrogates.size >= MAX_SURROGATES && !this.#surrogates.has(name)) {
+    if (this.#surrogates.size >= MAX_SURROGATE_CHANNELS && !this.#surrogates.has(name)) {
       // Evict idle surrogates, whose duplicate detection state has expired anyway.
       for (const { name: other, usedMs } of this.#surrogates.values()) {
-        if (nowMs - usedMs > SURROGATE_MEMORY_MS) this.#surrogates.delete(other);
+        if (nowMs - usedMs > SURROGATE_DEDUP_WINDOW_MS) this.#surrogates.delete(other);
       }
     }
     let surrogate = this.#surrogates.get(name);
     if (surrogate === undefined) {
-      if (this.#surrogates.size >= MAX_SURROGATES) {
+      if (this.#surrogates.size >= MAX_SURROGATE_CHANNELS) {
         this.#counters['gossip-surrogate-refused']++;
         return undefined;
       }

@@ -4,13 +4,13 @@
  * (`GossipChannel.cut`), and the event loop runs between chunks.
  */
 import type { GossipMessage } from '../control-message.js';
-import type { AnyChannel } from '../gossip-channel.js';
+import type { PartialGossipChannel } from '../gossip-channel.js';
 
 /**
  * Messages of at least this size are split. Smaller messages take a few milliseconds at most to
  * process.
  */
-export const LARGE_BYTES = 64 * 1024;
+export const LARGE_MESSAGE_BYTES = 64 * 1024;
 /**
  * Total queue limit. When it is exceeded, the neighbour with the largest queue loses its newest
  * message, which periodic gossip will resend.
@@ -23,7 +23,7 @@ interface Waiting {
   readonly bytes: number;
 }
 
-export class LargeMessages {
+export class LargeMessageQueue {
   /** Queued messages by connection, in round-robin order. BOUNDED by MAX_LARGE_BYTES. */
   readonly #waiting = new Map<number, Waiting[]>();
 
@@ -32,7 +32,11 @@ export class LargeMessages {
   }
 
   /** Queues a message. Returns false if the queue limit was exceeded and a message was dropped. */
-  add(connId: number, message: GossipMessage, cut: NonNullable<AnyChannel['cut']>): boolean {
+  add(
+    connId: number,
+    message: GossipMessage,
+    cut: NonNullable<PartialGossipChannel['cut']>,
+  ): boolean {
     // Copy the payload, because it is a view of a shared buffer.
     const payload = new Uint8Array(message.payload);
     const list = this.#waiting.get(connId) ?? [];

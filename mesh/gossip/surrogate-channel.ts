@@ -4,17 +4,17 @@
  * opaque, so loops are prevented by remembering a hash of each relayed payload.
  */
 import { createHash } from 'node:crypto';
-import { compact } from '../../core/bytes.js';
+import { compactBytes } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { AnyChannel, GossipData } from '../gossip-channel.js';
+import type { GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
 /**
  * How long a payload's hash is remembered. Complete states repeat every 30 s and must be relayed
  * again.
  */
-export const SURROGATE_MEMORY_MS = 30_000;
+export const SURROGATE_DEDUP_WINDOW_MS = 30_000;
 /** Maximum number of payload hashes remembered. The oldest are evicted first. */
-export const MAX_REMEMBERED = 4096;
+export const MAX_SEEN_PAYLOAD_HASHES = 4096;
 /** Maximum total size of the payloads in one pending slot. The oldest are dropped first. */
 export const MAX_PENDING_BYTES = 16 * 1024 * 1024;
 /** Maximum number of payloads in one pending slot. The oldest are dropped first. */
@@ -58,7 +58,7 @@ export class SurrogateData implements GossipData {
   }
 }
 
-export class SurrogateChannel implements AnyChannel {
+export class SurrogateChannel implements PartialGossipChannel {
   readonly name: string;
   /** When the last message for this channel arrived. */
   usedMs = 0;
@@ -77,15 +77,15 @@ export class SurrogateChannel implements AnyChannel {
     const digest = createHash('sha256').update(payload).digest('base64');
     if (this.#remembered.has(digest)) return null;
     for (const [old, sinceMs] of this.#remembered) {
-      const expired = nowMs - sinceMs > SURROGATE_MEMORY_MS;
-      if (!expired && this.#remembered.size < MAX_REMEMBERED) break;
+      const expired = nowMs - sinceMs > SURROGATE_DEDUP_WINDOW_MS;
+      if (!expired && this.#remembered.size < MAX_SEEN_PAYLOAD_HASHES) break;
       this.#remembered.delete(old);
     }
     this.#remembered.set(digest, nowMs);
-    return new SurrogateData(compact(payload));
+    return new SurrogateData(compactBytes(payload));
   }
 
   onGossipBroadcast(payload: Uint8Array): SurrogateData {
-    return new SurrogateData(compact(payload));
+    return new SurrogateData(compactBytes(payload));
   }
 }

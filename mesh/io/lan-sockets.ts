@@ -6,7 +6,7 @@ import { createSocket, type Socket } from 'node:dgram';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import { type Ip, isIpv6, toIp } from '../../core/ip.js';
 import type { Logger } from '../../core/log.js';
-import type { OwnAddress } from '../../core/stable-ipv6.js';
+import type { LocalIpv6Address } from '../../core/stable-ipv6.js';
 import { interfaceAddresses } from './own-addresses.js';
 
 /**
@@ -17,7 +17,7 @@ const GROUP = '239.192.67.83';
 const GROUP6 = 'ff12::8057:6e4c';
 const LAN_PORT = 6785;
 
-export interface LanSocketsModules {
+export interface LanSocketsDeps {
   readonly onDatagram: (bytes: Uint8Array, source: Ip) => void;
   /** Whether an interface belongs to the overlay and must not be used for discovery. */
   readonly isExcluded: (interfaceName: string) => boolean;
@@ -25,7 +25,7 @@ export interface LanSocketsModules {
 }
 
 export class LanSockets {
-  readonly #modules: LanSocketsModules;
+  readonly #deps: LanSocketsDeps;
   /** The IPv4 receiving socket, shared by all interfaces. */
   #receiver: Socket | null = null;
   /**
@@ -36,8 +36,8 @@ export class LanSockets {
   /** Sending sockets by local address. BOUNDED by the number of local addresses. */
   readonly #senders = new Map<Ip, Socket>();
 
-  constructor(modules: LanSocketsModules) {
-    this.#modules = modules;
+  constructor(deps: LanSocketsDeps) {
+    this.#deps = deps;
   }
 
   /**
@@ -88,7 +88,7 @@ export class LanSockets {
     receiver.on('error', (error) => this.#logFailure('multicast discovery socket failed', error));
     receiver.on('message', (bytes: Buffer, { address }) => {
       const source = toIp(address);
-      if (source !== null) this.#modules.onDatagram(bytes, source);
+      if (source !== null) this.#deps.onDatagram(bytes, source);
     });
     return receiver;
   }
@@ -106,7 +106,7 @@ export class LanSockets {
     for (const address of addresses) if (!this.#senders.has(address.ip)) this.#add(address);
   }
 
-  #add({ ip, device }: OwnAddress): void {
+  #add({ ip, device }: LocalIpv6Address): void {
     if (isIpv6(ip)) this.#listenOn(device);
     else this.#join(this.#receiver, GROUP, ip);
     const sender = createSocket(isIpv6(ip) ? 'udp6' : 'udp4');
@@ -152,12 +152,12 @@ export class LanSockets {
    * Returns the usable local addresses. IPv6 comes first, because peers dial the first address they
    * hear from.
    */
-  #localAddresses(): OwnAddress[] {
-    return interfaceAddresses().filter(({ device }) => !this.#modules.isExcluded(device));
+  #localAddresses(): LocalIpv6Address[] {
+    return interfaceAddresses().filter(({ device }) => !this.#deps.isExcluded(device));
   }
 
   #logFailure(what: string, error: unknown, address?: string): void {
-    this.#modules.log.debug(what, { address, code: errorCode(error), error: errorText(error) });
+    this.#deps.log.debug(what, { address, code: errorCode(error), error: errorText(error) });
   }
 }
 

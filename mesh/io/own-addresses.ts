@@ -4,10 +4,10 @@
  */
 import { existsSync, readFileSync } from 'node:fs';
 import { networkInterfaces } from 'node:os';
-import { familyOf, type Ip, parseIp } from '../../core/ip.js';
+import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
 import {
   IPV6_ADDRESSES_FILE,
-  type OwnAddress,
+  type LocalIpv6Address,
   stableIpv6Addresses,
 } from '../../core/stable-ipv6.js';
 import { sourceAddress } from '../../sys/udp/udp-pair.js';
@@ -19,11 +19,11 @@ const DEFAULT_ROUTE_PROBES = ['192.0.2.1', '2001:db8::1'].map(parseIp);
  * Returns the host's interface addresses, IPv6 first. Temporary and link-local IPv6 addresses are
  * excluded.
  */
-export function interfaceAddresses(): OwnAddress[] {
+export function interfaceAddresses(): LocalIpv6Address[] {
   const ipv4 = Object.entries(networkInterfaces()).flatMap(([device, addresses = []]) =>
     addresses
       .filter(({ family, internal }) => family === 'IPv4' && !internal)
-      .map(({ address }): OwnAddress => ({ ip: parseIp(address), device })),
+      .map(({ address }): LocalIpv6Address => ({ ip: parseIp(address), device })),
   );
   // This file does not exist if IPv6 is disabled.
   const hasIpv6 = existsSync(IPV6_ADDRESSES_FILE);
@@ -37,7 +37,7 @@ export function interfaceAddresses(): OwnAddress[] {
  * @param configured The addresses from `--host`, which take precedence if there are any.
  * @param local The local address of the connection.
  */
-export function ownAddresses(configured: readonly Ip[], local: Ip): readonly Ip[] {
+export function advertisedAddresses(configured: readonly Ip[], local: Ip): readonly Ip[] {
   if (configured.length > 0) return configured;
   const all = interfaceAddresses();
   const device = all.find(({ ip }) => ip === local)?.device;
@@ -48,7 +48,7 @@ export function ownAddresses(configured: readonly Ip[], local: Ip): readonly Ip[
 function sourceFor(remote: Ip): Ip[] {
   try {
     const ip = sourceAddress(remote);
-    return familyOf(ip) === familyOf(remote) ? [ip] : [];
+    return ipFamily(ip) === ipFamily(remote) ? [ip] : [];
   } catch {
     return [];
   }

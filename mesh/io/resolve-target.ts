@@ -2,11 +2,15 @@
 import { lookup, Resolver } from 'node:dns/promises';
 import { setTimeout } from 'node:timers/promises';
 import { errorText, RequestError } from '../../core/errors.js';
-import { HOSTS_FILE, meshHosts, namesIn } from '../../core/etc-hosts-of-host.js';
+import {
+  HOSTS_FILE,
+  managedHostsLines,
+  parseHostsLineNames,
+} from '../../core/etc-hosts-of-host.js';
 import { readIfFile } from '../../core/io/edit-file.js';
 import { type Ip, isIpv6, isLinkLocal, toIp } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';
-import type { ConnectItem } from '../peer/direct-peers.js';
+import type { ResolvedTarget } from '../peer/configured-peers.js';
 
 /**
  * How long to wait for getaddrinfo, which may be busy with other names, before querying DNS
@@ -25,7 +29,7 @@ const MAX_ADDRESSES = 16;
  * Parses and resolves a target.
  * @throws {RequestError} With code `target-invalid`, `target-unresolved` or `target-port-unknown`.
  */
-export async function resolveTarget(text: string): Promise<ConnectItem> {
+export async function resolveTarget(text: string): Promise<ResolvedTarget> {
   const target = parseTargetAddress(text);
   const { ip, host, port } = target;
   const ips = ip === null ? await resolveHost(host) : [ip];
@@ -46,8 +50,8 @@ async function lookUp(host: string): Promise<readonly string[]> {
   const name = host.toLowerCase();
   const text = readIfFile(HOSTS_FILE) ?? '';
   const lines = text.includes(name) ? text.split('\n').filter((one) => one.includes(name)) : [];
-  const named = lines.filter((line) => namesIn(line).includes(name));
-  const ours = meshHosts(named.join('\n')).map(addressIn);
+  const named = lines.filter((line) => parseHostsLineNames(line).includes(name));
+  const ours = managedHostsLines(named.join('\n')).map(addressIn);
   const given = named.map(addressIn).filter((address) => !ours.includes(address));
   const directly = async () => (given.length > 0 ? given : await queryNameServers(host));
   if (ours.length > 0) {

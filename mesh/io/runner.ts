@@ -9,36 +9,36 @@ import type { Logger } from '../../core/log.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Mesh } from '../mesh.js';
 import type { MeshAction } from '../mesh-types.js';
-import type { ConnectItem } from '../peer/direct-peers.js';
-import type { NameHolder } from '../peer/duplicate-peer-name.js';
+import type { ResolvedTarget } from '../peer/configured-peers.js';
+import type { PeerNameOwner } from '../peer/duplicate-peer-name.js';
 import type { KnownPeer } from '../peer/known-neighbours.js';
 import type { MeshStatus } from '../status.js';
-import type { Tcp } from './tcp.js';
+import type { TcpTransport } from './tcp.js';
 
 /** Maximum timer delay. A cap is needed because setTimeout overflows at 2^31 ms. */
 const MAX_SLEEP_MS = 60_000;
 /** How long a clean shutdown waits for sockets to close. */
 const STOP_GRACE_MS = 2_000;
 
-export interface MeshRunnerModules {
+export interface MeshRunnerDeps {
   readonly mesh: Mesh;
-  readonly tcp: Tcp;
+  readonly tcp: TcpTransport;
   readonly clock: Clock;
   readonly log: Logger;
   /** Called after the mesh has stopped because another host keeps this router's peer name. */
-  readonly onNameLost: (holder: NameHolder) => void;
+  readonly onNameLost: (holder: PeerNameOwner) => void;
   readonly onMembersChanged: () => void;
   /** Called when the configured peers or known neighbours change and should be persisted. */
   readonly onTargetsChanged: (texts: readonly string[], neighbours: readonly KnownPeer[]) => void;
 }
 
 /** Handles a connection to the mesh port that speaks a different protocol, such as `weave join`. */
-export interface Guest {
+export interface JoinClientHandler {
   handleBytes(chunk: Uint8Array): void;
   handleClosed(): void;
 }
 
-export interface GuestConnection {
+export interface JoinClientConnection {
   /** The client's address as `ip:port`. */
   readonly remoteAddr: string;
   write(bytes: Uint8Array): void;
@@ -46,22 +46,22 @@ export interface GuestConnection {
   close(): void;
 }
 
-export interface GuestProtocol {
+export interface JoinProtocol {
   /** The first bytes that a client sends, which identify the protocol. */
   readonly greeting: Uint8Array;
-  readonly open: (connection: GuestConnection) => Guest;
+  readonly open: (connection: JoinClientConnection) => JoinClientHandler;
 }
 
 export class MeshRunner {
-  readonly #modules: MeshRunnerModules;
-  #joinProtocol: GuestProtocol | null = null;
+  readonly #deps: MeshRunnerDeps;
+  #joinProtocol: JoinProtocol | null = null;
   /**
    * Remote addresses of inbound connections that have sent nothing yet. BOUNDED by the number of
    * sockets.
    */
   readonly #silent = new Map<number, string>();
   /** Join clients by connection ID. BOUNDED by the join protocol's own connection limit. */
-  readonly #joinClients = new Map<number, Guest>();
+  readonly #joinClients = new Map<number, JoinClientHandler>();
   /** Additional counter sources. BOUNDED by the number of router components. */
   readonly #moreCounters: (() => Readonly<Record<string, number>>)[] = [];
   #timer: NodeJS.Timeout | null = null;
@@ -69,8 +69,8 @@ export class MeshRunner {
   #scheduled = false;
   #stopped = false;
 
-  constructor(modules: MeshRunnerModules) {
-    this.#modules = modules;
+  constructor(deps: MeshRunnerDeps) {
+    this.#deps = deps;
   }
 
   /**
@@ -78,7 +78,7 @@ export class MeshRunner {
    * @throws {WeaveError} If listening fails, for example with code `tcp-eaddrinuse`.
    */
   async start(): Promise<void> {
-    const { mesh, tcp, clock } = this.#modules;
+    const { mesh, tcp, clock } = this.#deps;
     mesh.onPending = () => this.#schedule();
     await tcp.listen({
       onAccepted: (socket) => {
@@ -107,19 +107,19 @@ export class MeshRunner {
   }
 
   /** Adds or replaces configured peers. `items` come from `resolveTarget`. */
-  connect(items: readonly ConnectItem[], replace: boolean): void {
-    const { mesh, clock } = this.#modules;
+  connect(items: readonly ResolvedTarget[], replace: boolean): void {
+    const { mesh, clock } = this.#deps;
     this.#run(() => mesh.connect(items, replace, clock.nowMs()));
   }
 
   forget(texts: readonly string[]): void {
-    const { mesh, clock } = this.#modules;
+    const { mesh, clock } = this.#deps;
     this.#run(() => mesh.forget(texts, clock.nowMs()));
   }
 
   /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
   removePeer(peer: PeerName): boolean {
-    const { mesh, clock } = this.#modules;
+    const { mesh, clock } = this.#deps;
     let wasKnown = false;
     this.#run(() => {
       wasKnown = mesh.removePeer(peer, clock.nowMs());
@@ -129,7 +129,7 @@ export class MeshRunner {
 
   /** Makes the router announce on shutdown that this host is leaving permanently. */
   leave(): void {
-    this.#modules.mesh.leave();
+    this.#deps.mesh.leave();
   }
 
   /**
@@ -137,36 +137,36 @@ export class MeshRunner {
    * @param lost The addresses that the host no longer has.
    */
   handleNetworkChange(lost: ReadonlySet<string>): void {
-    const { mesh, tcp, clock } = this.#modules;
+    const { mesh, tcp, clock } = this.#deps;
     tcp.abortDials();
     this.#run(() => mesh.handleNetworkChange(lost, tcp.rerouted(), clock.nowMs()));
   }
 
   /** Changes this host's nickname. */
   rename(nickname: string): void {
-    const { mesh, clock } = this.#modules;
+    const { mesh, clock } = this.#deps;
     this.#run(() => mesh.rename(nickname, clock.nowMs()));
   }
 
   /**
    * Resets sessions and dial attempts after this VM has been cloned or restored from a snapshot.
    */
-  handleCopied(): void {
-    const { mesh, tcp, clock } = this.#modules;
+  handleCloned(): void {
+    const { mesh, tcp, clock } = this.#deps;
     tcp.abortDials();
-    this.#run(() => mesh.handleCopied(clock.nowMs()));
+    this.#run(() => mesh.handleCloned(clock.nowMs()));
   }
 
   canReach(peer: PeerName): boolean {
-    return this.#modules.mesh.canReach(peer);
+    return this.#deps.mesh.canReach(peer);
   }
 
-  isGoneForGood(peer: PeerName): boolean {
-    return this.#modules.mesh.isGoneForGood(peer);
+  hasLeftPermanently(peer: PeerName): boolean {
+    return this.#deps.mesh.hasLeftPermanently(peer);
   }
 
   /** Registers a second protocol on the mesh port, selected by its greeting. Call at most once. */
-  acceptGuests(protocol: GuestProtocol): void {
+  acceptJoinClients(protocol: JoinProtocol): void {
     this.#joinProtocol = protocol;
   }
 
@@ -176,7 +176,7 @@ export class MeshRunner {
   }
 
   status(): MeshStatus {
-    const { mesh, clock } = this.#modules;
+    const { mesh, clock } = this.#deps;
     const status = mesh.status(clock.nowMs(), clock.wallMs());
     const counters = this.#moreCounters.map((source) => source());
     return { ...status, counters: Object.assign({}, status.counters, ...counters) };
@@ -185,7 +185,7 @@ export class MeshRunner {
   /** Ends all sessions cleanly and closes the listener. The runner cannot be started again. */
   async stop(): Promise<void> {
     if (this.#stopped) return;
-    const { mesh, tcp, clock } = this.#modules;
+    const { mesh, tcp, clock } = this.#deps;
     tcp.stopListening();
     this.#run(() => mesh.stop(clock.nowMs()));
     this.#stopped = true;
@@ -203,14 +203,14 @@ export class MeshRunner {
    * cannot crash the router.
    */
   #handleBytes(connId: number, chunk: Uint8Array): void {
-    const { mesh, clock, log } = this.#modules;
+    const { mesh, clock, log } = this.#deps;
     try {
       mesh.handleBytes(connId, chunk, clock.nowMs());
     } catch (error) {
       const stack = error instanceof Error ? error.stack : undefined;
       const fields = { connId, code: errorCode(error), error: errorText(error), stack };
       log.error('internal error while handling a message; closing the connection', fields);
-      mesh.handleFault(connId, clock.nowMs());
+      mesh.handleInternalError(connId, clock.nowMs());
     }
   }
 
@@ -218,7 +218,7 @@ export class MeshRunner {
    * Hands an inbound connection to the join protocol if its first chunk starts with that protocol's
    * greeting. Returns null otherwise.
    */
-  #detectJoinClient(connId: number, chunk: Uint8Array): Guest | null {
+  #detectJoinClient(connId: number, chunk: Uint8Array): JoinClientHandler | null {
     const remoteAddr = this.#silent.get(connId);
     const protocol = this.#joinProtocol;
     if (remoteAddr === undefined) return null;
@@ -226,7 +226,7 @@ export class MeshRunner {
     if (protocol === null) return null;
     const { greeting, open } = protocol;
     if (!equalBytes(chunk.subarray(0, greeting.length), greeting)) return null;
-    const { mesh, tcp, clock } = this.#modules;
+    const { mesh, tcp, clock } = this.#deps;
     const client = open({
       remoteAddr,
       write: (bytes) => void tcp.write(connId, bytes),
@@ -234,7 +234,7 @@ export class MeshRunner {
     });
     this.#joinClients.set(connId, client);
     // The mesh closes its session, but #perform keeps the socket open for the join protocol.
-    this.#run(() => mesh.handleGuest(connId, clock.nowMs()));
+    this.#run(() => mesh.handleJoinClient(connId, clock.nowMs()));
     return client;
   }
 
@@ -244,7 +244,7 @@ export class MeshRunner {
     this.#scheduled = true;
     setImmediate(() => {
       this.#scheduled = false;
-      this.#run(() => this.#modules.mesh.handlePending(this.#modules.clock.nowMs()));
+      this.#run(() => this.#deps.mesh.handlePending(this.#deps.clock.nowMs()));
     });
   }
 
@@ -265,11 +265,11 @@ export class MeshRunner {
   }
 
   #poll(): MeshAction | null {
-    return this.#modules.mesh.pollAction();
+    return this.#deps.mesh.pollAction();
   }
 
   #perform(action: MeshAction): void {
-    const { mesh, tcp, log, onTargetsChanged } = this.#modules;
+    const { mesh, tcp, log, onTargetsChanged } = this.#deps;
     switch (action.type) {
       case 'write':
         if (!tcp.write(action.connId, action.bytes)) mesh.handleBlocked(action.connId);
@@ -284,10 +284,10 @@ export class MeshRunner {
         tcp.probe(action.connId);
         break;
       case 'name-lost':
-        this.#modules.onNameLost(action.holder);
+        this.#deps.onNameLost(action.holder);
         break;
       case 'members-changed':
-        this.#modules.onMembersChanged();
+        this.#deps.onMembersChanged();
         break;
       case 'targets-changed':
         try {
@@ -303,7 +303,7 @@ export class MeshRunner {
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
     if (this.#stopped) return;
-    const { mesh, clock } = this.#modules;
+    const { mesh, clock } = this.#deps;
     const next = mesh.nextTimeout();
     if (next === null) return;
     const sleepMs = Math.min(Math.max(0, next.atMs - clock.nowMs()), MAX_SLEEP_MS);

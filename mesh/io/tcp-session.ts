@@ -5,7 +5,7 @@
  */
 import type { Socket } from 'node:net';
 import { WeaveError } from '../../core/errors.js';
-import { tcpAnswers, unacknowledgedBytes } from '../../sys/tcp-queue.js';
+import { readTcpAckState, unacknowledgedBytes } from '../../sys/tcp-queue.js';
 
 /**
  * Maximum size of one socket write. This is small enough for a slow peer to show progress in time.
@@ -122,8 +122,8 @@ export class TcpSession {
     const { _handle: handle } = this.#socket as unknown as { _handle?: { fd?: number } | null };
     const fd = handle?.fd ?? -1;
     if (fd < 0 || this.#closing || unacknowledgedBytes(fd) === 0) return true;
-    const { vainRetransmissions, silentMs } = tcpAnswers(fd);
-    if (vainRetransmissions < MAX_RETRANSMISSIONS && !(isLast && silentMs > SILENT_MS))
+    const { unackedRetransmissions, silentMs } = readTcpAckState(fd);
+    if (unackedRetransmissions < MAX_RETRANSMISSIONS && !(isLast && silentMs > SILENT_MS))
       return isLast;
     const { remoteAddr } = this.#options;
     this.#fail('unacknowledged', `peer ${remoteAddr} has stopped responding`);

@@ -5,10 +5,10 @@
 import { connect, createServer, type Server, Socket } from 'node:net';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
 import {
-  familyOf,
+  endpointIp,
   formatEndpoint,
   type Ip,
-  ipOf,
+  ipFamily,
   isIpv6,
   parseEndpoint,
   parseIp,
@@ -19,7 +19,7 @@ import { IPPROTO_TCP, TCP_MAXSEG, trySetIntOption } from '../../sys/socket.js';
 import { sourceAddress } from '../../sys/udp/udp-pair.js';
 import type { DialAction } from '../peer/dial.js';
 import { HappyEyeballs } from './happy-eyeballs.js';
-import { ownAddresses } from './own-addresses.js';
+import { advertisedAddresses } from './own-addresses.js';
 import { dialFailure, listenFailure, type SocketFailure } from './socket-errors.js';
 import { TcpSession, WRITE_STALL_MS } from './tcp-session.js';
 
@@ -56,7 +56,7 @@ export interface TcpOptions {
   readonly stallMs?: number;
 }
 
-export interface TcpModules {
+export interface TcpDeps {
   readonly log: Logger;
 }
 
@@ -81,7 +81,7 @@ export interface TcpHandlers {
   readonly onClosed: (connId: number, error: Error | null) => void;
 }
 
-export class Tcp {
+export class TcpTransport {
   readonly #options: TcpOptions;
   readonly #log: Logger;
   /** The listeners, one per address family. */
@@ -95,9 +95,9 @@ export class Tcp {
   /** Pending outbound connections. BOUNDED by the dialer's targets, one attempt each. */
   readonly #dialling = new Set<HappyEyeballs>();
 
-  constructor(options: TcpOptions, modules: TcpModules) {
+  constructor(options: TcpOptions, deps: TcpDeps) {
     this.#options = options;
-    this.#log = modules.log;
+    this.#log = deps.log;
   }
 
   /** The port in use, which is the configured port unless that was 0. */
@@ -193,7 +193,7 @@ export class Tcp {
    */
   #localIpFor(remoteIp: Ip): Ip | null {
     const { addresses } = this.#options;
-    const own = addresses.find((ip) => familyOf(ip) === familyOf(remoteIp));
+    const own = addresses.find((ip) => ipFamily(ip) === ipFamily(remoteIp));
     if (own !== undefined) return own;
     if (addresses.length > 0) throw new WeaveError('EAFNOSUPPORT', remoteIp);
     return isIpv6(remoteIp) ? sourceAddress(remoteIp) : null;
@@ -304,9 +304,9 @@ export class Tcp {
       },
     );
     this.#sessions.set(connId, session);
-    const remoteIp = ipOf(remoteAddr);
+    const remoteIp = endpointIp(remoteAddr);
     if (remoteIp !== null && localIp !== null) this.#routes.set(connId, { remoteIp, localIp });
-    const own = localIp === null ? [] : ownAddresses(this.#options.addresses, localIp);
+    const own = localIp === null ? [] : advertisedAddresses(this.#options.addresses, localIp);
     return { connId, localAddr, remoteAddr, ownAddresses: own };
   }
 }

@@ -25,7 +25,7 @@ const VERSION = 1;
 const KEY_BYTES = 32;
 const SALT = 'weave-net lan announcement';
 
-export interface Announcement {
+export interface LanAnnouncement {
   readonly name: PeerName;
   /** TCP port on which the router accepts connections. */
   readonly port: number;
@@ -42,7 +42,7 @@ export function announcementKey(psk: Uint8Array | null): Uint8Array {
   return new Uint8Array(createHmac('sha256', psk).update(SALT).digest());
 }
 
-export function encodeAnnouncement(announcement: Announcement, key: Uint8Array): Uint8Array {
+export function encodeAnnouncement(announcement: LanAnnouncement, key: Uint8Array): Uint8Array {
   const { name, port, atMs } = announcement;
   const writer = new ByteWriter(ANNOUNCEMENT_BYTES);
   const content = writer.u32be(MAGIC).u8(VERSION).u8(0).u16be(port).u48be(name).u64be(BigInt(atMs));
@@ -55,7 +55,7 @@ export function encodeAnnouncement(announcement: Announcement, key: Uint8Array):
  * @throws {WeaveError} With code `announcement-malformed`, or `announcement-password` if the
  *   sender's password differs or only one side has a password.
  */
-export function decodeAnnouncement(bytes: Uint8Array, key: Uint8Array): Announcement {
+export function decodeAnnouncement(bytes: Uint8Array, key: Uint8Array): LanAnnouncement {
   const malformed = (what: string): WeaveError => new WeaveError('announcement-malformed', what);
   if (bytes.length !== ANNOUNCEMENT_BYTES) {
     throw malformed(`announcement is ${bytes.length} bytes long, expected ${ANNOUNCEMENT_BYTES}`);

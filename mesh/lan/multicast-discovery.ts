@@ -7,7 +7,7 @@ import { errorCode } from '../../core/errors.js';
 import { formatEndpoint, type Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import type { ConnectItem } from '../peer/direct-peers.js';
+import type { ResolvedTarget } from '../peer/configured-peers.js';
 import { decodeAnnouncement, encodeAnnouncement } from './lan-announcement.js';
 
 export interface LanOptions {
@@ -18,7 +18,7 @@ export interface LanOptions {
   readonly key: Uint8Array;
 }
 
-export interface LanModules {
+export interface LanDeps {
   readonly random: Random;
   /** Whether a peer is already in the mesh. */
   readonly isKnown: (peer: PeerName) => boolean;
@@ -26,7 +26,7 @@ export interface LanModules {
 
 export type LanAction =
   | { readonly type: 'announce'; readonly bytes: Uint8Array }
-  | { readonly type: 'connect'; readonly item: ConnectItem }
+  | { readonly type: 'connect'; readonly item: ResolvedTarget }
   /** Removes the dial target with this `text`. */
   | { readonly type: 'forget'; readonly text: string };
 
@@ -73,7 +73,7 @@ export const isLanTarget = (text: string): boolean => text.startsWith(PREFIX);
 
 export class MulticastDiscovery {
   readonly #options: LanOptions;
-  readonly #modules: LanModules;
+  readonly #deps: LanDeps;
   /** BOUNDED by MAX_NEIGHBOURS. */
   readonly #neighbours = new Map<PeerName, Neighbour>();
   #actions: LanAction[] = [];
@@ -89,9 +89,9 @@ export class MulticastDiscovery {
     'lan-too-many': 0,
   };
 
-  constructor(options: LanOptions, modules: LanModules, nowMs: number) {
+  constructor(options: LanOptions, deps: LanDeps, nowMs: number) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     this.#announceAtMs = nowMs;
   }
 
@@ -115,7 +115,7 @@ export class MulticastDiscovery {
     this.#announced += 1;
     this.#counters['lan-announced'] += 1;
     const interval = this.#announced < FIRST_COUNT ? FIRST_INTERVAL_MS : INTERVAL_MS;
-    this.#announceAtMs = nowMs + interval * (0.8 + 0.4 * this.#modules.random.float());
+    this.#announceAtMs = nowMs + interval * (0.8 + 0.4 * this.#deps.random.float());
     this.#expire(nowMs);
   }
 
@@ -157,7 +157,7 @@ export class MulticastDiscovery {
     else if (!isKnownIp) neighbour.ips = [source];
     const { ips } = neighbour;
     const first = formatEndpoint({ ip: ips[0] ?? source, port });
-    const text = this.#modules.isKnown(name) ? null : `${PREFIX}${first}`;
+    const text = this.#deps.isKnown(name) ? null : `${PREFIX}${first}`;
     if (neighbour.text !== null && neighbour.text !== text) this.#forget(neighbour);
     if (text === null || (neighbour.text === text && !isAdditionalAddress)) return;
     neighbour.text = text;

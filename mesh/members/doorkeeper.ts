@@ -5,7 +5,7 @@
 import type { HostKey } from '../../core/crypto/host-key.js';
 import type { NetworkPassword } from '../../core/crypto/network-password.js';
 
-export interface Doorkeeper {
+export interface HandshakeCredentials {
   readonly hostKey: HostKey;
   /** 16 bytes. Secret. */
   readonly door: Uint8Array;
@@ -14,7 +14,10 @@ export interface Doorkeeper {
 }
 
 /** For calls that only need to know the password, whoever is a member. */
-export const doorkeeperFor = (hostKey: HostKey, { door, text }: NetworkPassword): Doorkeeper => ({
+export const handshakeCredentialsFor = (
+  hostKey: HostKey,
+  { psk: door, text }: NetworkPassword,
+): HandshakeCredentials => ({
   hostKey,
   door,
   passwordForOriginals: () => text,

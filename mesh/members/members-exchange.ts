@@ -62,7 +62,7 @@ export interface Rejection {
   readonly byPeer: boolean;
 }
 
-export interface MembersExchangeModules {
+export interface MembersExchangeDeps {
   readonly members: Members;
   readonly send: (connId: number, payload: Uint8Array) => void;
   /** After a meeting, and when a neighbour is no longer a member. @param rejection null: go on */
@@ -103,7 +103,7 @@ interface Meeting {
 }
 
 export class MembersExchange {
-  readonly #modules: MembersExchangeModules;
+  readonly #deps: MembersExchangeDeps;
   /** BOUNDED by the sessions. */
   readonly #neighbours = new Map<number, Neighbour>();
   #hasChanged = false;
@@ -121,8 +121,8 @@ export class MembersExchange {
   #challenges = new Map<PeerName, { readonly holder: Card; readonly endMs: number }>();
   #nextMs = Number.POSITIVE_INFINITY;
 
-  constructor(modules: MembersExchangeModules) {
-    this.#modules = modules;
+  constructor(deps: MembersExchangeDeps) {
+    this.#deps = deps;
   }
 
   /** `members` has changed. */
@@ -143,7 +143,7 @@ export class MembersExchange {
     nowMs: number,
   ): boolean {
     const card = makeCard(host.name, host.publicKey);
-    const isEqual = digests.own === digests.theirs && this.#modules.members.isMember(card.id);
+    const isEqual = digests.own === digests.theirs && this.#deps.members.isMember(card.id);
     const neighbour: Neighbour = {
       connId,
       self: { card, mark: '', vote: null },
@@ -174,9 +174,9 @@ export class MembersExchange {
     const neighbour = this.#neighbours.get(connId);
     if (neighbour === undefined) return;
     neighbour.meeting = null;
-    this.#modules.members.welcome(neighbour.self);
+    this.#deps.members.welcome(neighbour.self);
     // We may have learnt something during the handshake.
-    if (neighbour.toldDigest !== toHex(this.#modules.members.digest())) {
+    if (neighbour.toldDigest !== toHex(this.#deps.members.digest())) {
       this.#digestAtMs = Math.min(this.#digestAtMs, nowMs + DIGEST_PAUSE_MS);
     }
     this.#isDue = true;
@@ -205,14 +205,14 @@ export class MembersExchange {
     this.#isDue = false;
     for (const { connId, meeting } of [...this.#neighbours.values()]) {
       if (meeting === null || nowMs < meeting.endMs) continue;
-      this.#modules.onDecided(connId, { reason: 'silent', byPeer: true }, nowMs);
+      this.#deps.onDecided(connId, { reason: 'silent', byPeer: true }, nowMs);
     }
     if (nowMs >= this.#listAtMs) {
       this.#listAtMs = nowMs + LIST_MS;
-      if (this.#isFirst()) this.#modules.members.listNewcomers();
+      if (this.#isFirst()) this.#deps.members.listNewcomers();
     }
     this.#review(nowMs);
-    const { members } = this.#modules;
+    const { members } = this.#deps;
     if (members.isChallenged) this.#keepName(nowMs);
     else this.#claimAtMs = Number.POSITIVE_INFINITY;
     this.#judgeChallenges(nowMs);
@@ -246,14 +246,14 @@ export class MembersExchange {
     }
 
     const theirs = message.kind === 'refuse' ? message.reason : null;
-    const refusal = this.#modules.members.refusalOf(from.self);
+    const refusal = this.#deps.members.refusalOf(from.self);
     if (refusal === null) this.#accept(from, meeting, theirs, nowMs);
     else this.#refuse(from, refusal, { theirs, isLast: meeting.hasHeard }, nowMs);
   }
 
   /** @param theirs the peer has just refused us */
   #accept(from: Neighbour, meeting: Meeting, theirs: Refusal | null, nowMs: number): void {
-    const { onDecided } = this.#modules;
+    const { onDecided } = this.#deps;
     if (!meeting.hasTold && meeting.ask !== null) this.#send(from, this.#answer(meeting.ask, from));
     meeting.hasTold = true;
     if (meeting.hasHeard) {
@@ -278,16 +278,16 @@ export class MembersExchange {
     if (theirs === null && !isLast) return;
     // Of two ends that refuse each other, the one that was removed or has the older password
     // hears so.
-    const isOutdated = this.#modules.members.isOutdated(from.meeting?.ask?.roster ?? '');
+    const isOutdated = this.#deps.members.isOutdated(from.meeting?.ask?.roster ?? '');
     const rejection =
       theirs === null || refusal === 'removed' || (isOutdated && theirs !== 'removed')
         ? { reason: refusal, byPeer: false }
         : { reason: theirs, byPeer: true };
-    this.#modules.onDecided(from.connId, rejection, nowMs);
+    this.#deps.onDecided(from.connId, rejection, nowMs);
   }
 
   #handleNews(from: Neighbour, message: MembersMessage, nowMs: number): void {
-    const { members, onDecided } = this.#modules;
+    const { members, onDecided } = this.#deps;
     switch (message.kind) {
       case 'digest':
         from.digest = message.digest;
@@ -316,12 +316,12 @@ export class MembersExchange {
     const last = from.meeting === null && news.hasMore ? news.hosts.at(-1) : undefined;
     from.after = last === undefined ? 0 : placeOf(last.card.id);
     if (!news.hasMore) from.settledDigest = from.digest;
-    this.#modules.members.learn(news, from.self);
+    this.#deps.members.learn(news, from.self);
   }
 
   /** A key counts for a name until its host lets a turn pass. */
   #judgeChallenges(nowMs: number): void {
-    const { members } = this.#modules;
+    const { members } = this.#deps;
     if (members.challenged.length + this.#challenges.size === 0) return;
     const before = this.#challenges;
     this.#challenges = new Map();
@@ -345,12 +345,12 @@ export class MembersExchange {
     if (nowMs < this.#claimAtMs) return;
     this.#claimAtMs = Number.POSITIVE_INFINITY;
     this.#isNameDisputed = true;
-    this.#modules.members.keepName();
+    this.#deps.members.keepName();
   }
 
   /** Ends sessions with hosts that are no longer members, or were none when they began. */
   #review(nowMs: number): void {
-    const { members, onDecided } = this.#modules;
+    const { members, onDecided } = this.#deps;
     for (const neighbour of [...this.#neighbours.values()]) {
       const refusal = neighbour.meeting === null ? members.refusalOf(neighbour.self) : null;
       if (refusal === null) continue;
@@ -360,7 +360,7 @@ export class MembersExchange {
   }
 
   #handleChanged(nowMs: number): void {
-    const { onChanged } = this.#modules;
+    const { onChanged } = this.#deps;
     this.#hasChanged = false;
     onChanged(nowMs);
     this.#digestAtMs = Math.max(nowMs, this.#lastDigestMs + DIGEST_PAUSE_MS);
@@ -368,7 +368,7 @@ export class MembersExchange {
 
   /** By name, of the members in reach. */
   #isFirst(): boolean {
-    const { members, isReachable } = this.#modules;
+    const { members, isReachable } = this.#deps;
     const { id, name: own } = members.own.card;
     const others = [...members.hosts().values()].filter(({ card }) => card.id !== id);
     return others.every(({ card: { name } }) => name > own || !isReachable(name));
@@ -377,7 +377,7 @@ export class MembersExchange {
   #sendDigests(nowMs: number): void {
     this.#digestAtMs = Number.POSITIVE_INFINITY;
     this.#lastDigestMs = nowMs;
-    const { members } = this.#modules;
+    const { members } = this.#deps;
     const digest = toHex(members.digest());
     const { own } = members;
     const version = own.vote?.version ?? 0;
@@ -409,7 +409,7 @@ export class MembersExchange {
   }
 
   #differing(): Neighbour[] {
-    const own = toHex(this.#modules.members.digest());
+    const own = toHex(this.#deps.members.digest());
     const neighbours = [...this.#neighbours.values()];
     return neighbours.filter(({ meeting, digest }) => meeting === null && digest !== own);
   }
@@ -424,7 +424,7 @@ export class MembersExchange {
   }
 
   #ask(to: Neighbour, nowMs: number): void {
-    const { members } = this.#modules;
+    const { members } = this.#deps;
     const digest = toHex(members.digest());
     to.askedMs = nowMs;
     to.toldDigest = digest;
@@ -435,7 +435,7 @@ export class MembersExchange {
   }
 
   #answer({ roster: known, after, parts }: Ask, to: Neighbour): Tell {
-    const { members } = this.#modules;
+    const { members } = this.#deps;
     const roster = members.rosterBeyond(known);
     if (to.meeting !== null && roster !== null) {
       return { kind: 'tell', hasMore: true, roster, hosts: members.jury() };
@@ -455,7 +455,7 @@ export class MembersExchange {
   }
 
   #send({ connId }: Neighbour, message: MembersMessage): void {
-    this.#modules.send(connId, encodeMessage(message));
+    this.#deps.send(connId, encodeMessage(message));
   }
 }
 

@@ -10,7 +10,7 @@
  */
 import { createHash } from 'node:crypto';
 import { equalBytes, fromHex, toHex, utf8 } from '../../core/bytes.js';
-import { digestOf } from '../../core/crypto/digest.js';
+import { digest64 } from '../../core/crypto/digest.js';
 import {
   formatFingerprint,
   type HostKey,
@@ -39,7 +39,7 @@ import {
   type Vote,
 } from './card.js';
 import { type ChosenKeys, chooseKeys } from './choose-keys.js';
-import type { Doorkeeper } from './doorkeeper.js';
+import type { HandshakeCredentials } from './doorkeeper.js';
 import type { KeyBook, SignatureCheck } from './key-book.js';
 import type { Refusal } from './messages.js';
 import {
@@ -118,7 +118,7 @@ export interface MembersOptions {
   readonly state?: MembersState | null;
 }
 
-export interface MembersModules {
+export interface MembersDeps {
   readonly random: Random;
   readonly wallMs: () => number;
   /** For simulations, in which many hosts check the same signatures. */
@@ -144,7 +144,7 @@ interface View extends ChosenKeys {
   readonly digest: Uint8Array;
 }
 
-export class Members implements Doorkeeper, KeyBook {
+export class Members implements HandshakeCredentials, KeyBook {
   readonly hostKey: HostKey;
   readonly door: Uint8Array;
   /** This is the first run with this key, or nobody has saved the others. */
@@ -155,7 +155,7 @@ export class Members implements Doorkeeper, KeyBook {
   keyChanges = 0;
   /** `state()` has changed. Set by the owner. */
   onChanged: () => void = () => {};
-  readonly #modules: MembersModules;
+  readonly #deps: MembersDeps;
   readonly #password: NetworkPassword;
   #self: Card;
   #roster: Roster;
@@ -175,10 +175,10 @@ export class Members implements Doorkeeper, KeyBook {
   #holders = new Map<PeerName, Card>();
 
   /** @throws {DecodeError} if the state is damaged */
-  constructor({ name, hostKey, password, state }: MembersOptions, modules: MembersModules) {
-    this.#modules = modules;
+  constructor({ name, hostKey, password, state }: MembersOptions, deps: MembersDeps) {
+    this.#deps = deps;
     this.hostKey = hostKey;
-    this.door = password.door;
+    this.door = password.psk;
     this.isNew = (state ?? null) === null;
     this.#password = password;
     this.#self = makeCard(name, hostKey.publicKey);
@@ -216,7 +216,7 @@ export class Members implements Doorkeeper, KeyBook {
   keepName(): void {
     if (!this.isChallenged) return;
     this.#self = { ...this.#self, turn: turnAfter(this.#view.rivalTurn) };
-    this.#letIn(this.#self);
+    this.#admit(this.#self);
     this.onChanged();
   }
 
@@ -286,7 +286,7 @@ export class Members implements Doorkeeper, KeyBook {
   knows(password: NetworkPassword): boolean {
     const { tag } = firstRoster(secretOf(password));
     const isKnown = this.#roster.tag === tag || this.#roster.replaced.has(tag);
-    return isKnown && equalBytes(password.door, this.door);
+    return isKnown && equalBytes(password.psk, this.door);
   }
 
   /** @param id of a roster. @returns whether its host knows nothing but a former password. */
@@ -300,11 +300,11 @@ export class Members implements Doorkeeper, KeyBook {
   }
 
   /** The host has proved its key in an exchange by a token of this host. */
-  letIn(name: PeerName, publicKey: Uint8Array): void {
+  admit(name: PeerName, publicKey: Uint8Array): void {
     const card = makeCard(name, publicKey, this.#self.name);
     for (const id of this.#ownGuests) if (!this.isMember(id)) this.#ownGuests.delete(id);
     this.#ownGuests.add(card.id);
-    this.#letIn(card);
+    this.#admit(card);
     // A copy of this machine has our name until it starts.
     this.keepName();
     this.onChanged();
@@ -328,7 +328,7 @@ export class Members implements Doorkeeper, KeyBook {
     }
     for (const [id, { name }] of removed) if (back.includes(name)) members.set(id, name);
     for (const id of members.keys()) removed.delete(id);
-    const secret = this.#modules.random.bytes(NETWORK_SECRET_BYTES);
+    const secret = this.#deps.random.bytes(NETWORK_SECRET_BYTES);
     this.#write({ number, secret, members, removed, replaced: replacedBy(this.#roster) });
     this.#written = this.#roster.alias;
     this.onChanged();
@@ -343,7 +343,7 @@ export class Members implements Doorkeeper, KeyBook {
   /** Puts those on the list that came a day ago. The password stays. */
   listNewcomers(): void {
     const { number, members, removed, secret } = this.#roster;
-    const untilMs = this.#modules.wallMs() - PROBATION_MS;
+    const untilMs = this.#deps.wallMs() - PROBATION_MS;
     const due = [...this.#hosts.values()].filter(
       ({ card, seenMs }) => !members.has(card.id) && seenMs <= untilMs,
     );
@@ -416,7 +416,7 @@ export class Members implements Doorkeeper, KeyBook {
     const { card } = host;
     const holder = this.#view.byName.get(card.name);
     if (holder?.id === card.id || this.refusalOf(host) !== null) return;
-    this.#letIn({ ...card, turn: Math.max(card.turn, turnAfter(holder?.turn ?? -1)) });
+    this.#admit({ ...card, turn: Math.max(card.turn, turnAfter(holder?.turn ?? -1)) });
     // If the host with the other key were there, it would have kept its name.
     this.releaseName(card.name);
     this.onChanged();
@@ -426,7 +426,7 @@ export class Members implements Doorkeeper, KeyBook {
   welcomeOriginal(name: PeerName): void {
     if (this.keyOf(name) === null || name === this.#self.name) return;
     const { turn } = this.#view.byName.get(name) as Card;
-    this.#letIn(makeCard(name, NO_HOST_KEY, UNKNOWN_PEER, turnAfter(turn)));
+    this.#admit(makeCard(name, NO_HOST_KEY, UNKNOWN_PEER, turnAfter(turn)));
     this.releaseName(name);
     this.onChanged();
   }
@@ -463,7 +463,7 @@ export class Members implements Doorkeeper, KeyBook {
     const before = this.digest();
     try {
       const records = (from === null ? hosts : [...hosts, from]).map((host) => this.#check(host));
-      if (roster !== null) this.#judge(readRoster(roster, this.#modules.isSigned), records);
+      if (roster !== null) this.#judge(readRoster(roster, this.#deps.isSigned), records);
       if (from !== null && this.refusalOf(from) !== null) return;
       // The other end of a session becomes known once that begins.
       const isNews = ({ card }: HostRecord): boolean =>
@@ -480,8 +480,7 @@ export class Members implements Doorkeeper, KeyBook {
     const { card, vote } = host;
     const known = this.#hosts.get(card.id)?.vote?.version ?? 0;
     if (vote === null) return host;
-    const isNews =
-      vote.version > known && isVoteOf(card, vote, this.#modules.isSigned ?? isSignedBy);
+    const isNews = vote.version > known && isVoteOf(card, vote, this.#deps.isSigned ?? isSignedBy);
     return isNews ? host : { ...host, vote: null };
   }
 
@@ -545,7 +544,7 @@ export class Members implements Doorkeeper, KeyBook {
     for (const card of guests) {
       // The author hasn't heard of our guest yet, unless it has removed it.
       const isLost = roster.removed.has(card.id) || !reachesBackTo(number, roster.removed);
-      if (!this.isMember(card.id) && !isLost) this.#letIn(card);
+      if (!this.isMember(card.id) && !isLost) this.#admit(card);
     }
     this.keyChanges++;
     this.#vote(own);
@@ -558,14 +557,14 @@ export class Members implements Doorkeeper, KeyBook {
     const next = { version: (last?.version ?? 0) + 1, follows };
     const isSame = last !== null && follows.join() === before.join();
     const vote = isSame ? last : signVote(this.hostKey, this.#self.id, next);
-    this.#put({ ...this.own, vote }, this.#modules.wallMs());
+    this.#put({ ...this.own, vote }, this.#deps.wallMs());
   }
 
-  #letIn(card: Card): void {
+  #admit(card: Card): void {
     this.#add({ card, mark: markOf(this.#roster.secret, card.id), vote: null });
   }
 
-  #add({ card, mark, vote }: HostRecord, seenMs = this.#modules.wallMs()): void {
+  #add({ card, mark, vote }: HostRecord, seenMs = this.#deps.wallMs()): void {
     const { id } = card;
     const known = this.#hosts.get(id);
     const isListed = this.#roster.members.has(id);
@@ -587,7 +586,7 @@ export class Members implements Doorkeeper, KeyBook {
   #addSelf(card: Card, vote: Vote | null): void {
     const own = this.#hosts.get(card.id)?.vote ?? null;
     this.#self = mergeCards(this.#self, card);
-    this.#put({ ...this.own, vote: own ?? vote }, this.#modules.wallMs());
+    this.#put({ ...this.own, vote: own ?? vote }, this.#deps.wallMs());
     if (vote === null || own === null || vote.version <= own.version) return;
     this.#vote({ ...vote, follows: own.follows.slice(1) });
   }
@@ -597,7 +596,7 @@ export class Members implements Doorkeeper, KeyBook {
     const { id, turn, letInBy } = card;
     const known = this.#hosts.get(id);
     const isListed = this.#roster.members.has(id);
-    const digest = digestOf([id, turn, letInBy, vote?.version ?? 0].join());
+    const digest = digest64([id, turn, letInBy, vote?.version ?? 0].join());
     if (known?.digest === digest) return;
     if (known === undefined || known.card.turn !== turn) this.keyChanges++;
     this.#hosts.set(id, { ...record, mark: isListed ? '' : record.mark, digest, seenMs });
@@ -636,6 +635,6 @@ export class Members implements Doorkeeper, KeyBook {
 const turnAfter = (turn: number): number => Math.min(turn + 1, MAX_TURN);
 
 /** A password that a user made has no secret but itself, and the door is as hard to guess. */
-const secretOf = ({ secret, door }: NetworkPassword): Uint8Array =>
+const secretOf = ({ secret, psk: door }: NetworkPassword): Uint8Array =>
   secret ??
   new Uint8Array(createHash('sha256').update('weave-net first secret').update(door).digest());

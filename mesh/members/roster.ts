@@ -15,10 +15,10 @@
 import { createHash, createHmac } from 'node:crypto';
 import { ByteReader, ByteWriter, concatBytes, fromHex, toHex, utf8 } from '../../core/bytes.js';
 import {
+  computeHostId,
   HOST_ID_BYTES,
   HOST_KEY_BYTES,
   type HostKey,
-  hostIdOf,
   isSignedBy,
   SIGNATURE_BYTES,
 } from '../../core/crypto/host-key.js';
@@ -98,7 +98,7 @@ export function writeRoster(content: RosterContent, name: PeerName, hostKey: Hos
   const list = writer.finish();
   const unsigned = new ByteWriter().bytes(list).u48be(name).bytes(hostKey.publicKey).finish();
   const bytes = concatBytes(unsigned, hostKey.sign(LABEL, unsigned));
-  const author = toHex(hostIdOf(name, hostKey.publicKey));
+  const author = toHex(computeHostId(name, hostKey.publicKey));
   return complete({ ...content, replaced, removed }, { id: shortHash(list), author, bytes });
 }
 
@@ -134,7 +134,7 @@ export function readRoster(bytes: Uint8Array, isSigned: SignatureCheck = isSigne
   if (!isSigned(publicKey, reader.rest(), LABEL, unsigned)) {
     throw new DecodeError('roster-invalid', 'a list of members is not signed by its author');
   }
-  const author = toHex(hostIdOf(name, publicKey));
+  const author = toHex(computeHostId(name, publicKey));
   const content = { number, secret, replaced, members, removed };
   return complete(content, { id, author, bytes: bytes.slice() });
 }

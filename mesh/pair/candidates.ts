@@ -20,9 +20,9 @@ import {
   parseCidr,
 } from '../../core/ip.js';
 
-export interface Candidate extends Endpoint {
+export interface NatCandidate extends Endpoint {
   /** Whether this is a reflexive address that a neighbour observed, rather than a local address. */
-  readonly isSeen: boolean;
+  readonly isObserved: boolean;
 }
 
 const MAX_CANDIDATES = 8;
@@ -40,7 +40,7 @@ const NON_UNICAST_RANGES = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3', '::/127',
 );
 
 /** This host's local and observed address on one connection to a neighbour. */
-export interface Sighting {
+export interface AddressObservation {
   /** The local address of the connection. */
   readonly local: Ip;
   /** The source address that the neighbour observes, or null if it has not reported one. */
@@ -51,18 +51,18 @@ export interface Sighting {
  * Returns this host's candidates, observed addresses first.
  * @param port The router's port, which NATs usually preserve when they can.
  */
-export function ownCandidates(
+export function localCandidates(
   port: number,
-  observations: Iterable<Sighting>,
-): readonly Candidate[] {
-  const found = new Map<string, Candidate>();
+  observations: Iterable<AddressObservation>,
+): readonly NatCandidate[] {
+  const found = new Map<string, NatCandidate>();
   const add = (endpoint: Endpoint, isSeen: boolean): void => {
     const text = formatEndpoint(endpoint);
     const ports = [...found.values()].filter(({ ip }) => ip === endpoint.ip).length;
     // A NAT may use a different port for each neighbour, but the peer tries at most MAX_PORTS of
     // them.
     if (found.has(text) || ports >= MAX_PORTS || found.size >= MAX_CANDIDATES) return;
-    found.set(text, { ...endpoint, isSeen });
+    found.set(text, { ...endpoint, isObserved: isSeen });
   };
   const all = [...observations];
   for (const { seen } of all) if (seen !== null) add(seen, true);
@@ -70,9 +70,9 @@ export function ownCandidates(
   return [...found.values()];
 }
 
-export function writeCandidates(candidates: readonly Candidate[]): Uint8Array {
+export function writeCandidates(candidates: readonly NatCandidate[]): Uint8Array {
   const writer = new ByteWriter().u8(candidates.length);
-  for (const { ip, port, isSeen } of candidates) {
+  for (const { ip, port, isObserved: isSeen } of candidates) {
     writer.u8((isSeen ? SEEN : 0) | (isIpv6(ip) ? IPV6 : 0)).bytes(ipBytes(ip));
     writer.u16be(port);
   }
@@ -83,13 +83,13 @@ export function writeCandidates(candidates: readonly Candidate[]): Uint8Array {
  * Decodes a list of candidates.
  * @throws {DecodeError} If the list is truncated or too long.
  */
-export function readCandidates(reader: ByteReader): readonly Candidate[] {
+export function readCandidates(reader: ByteReader): readonly NatCandidate[] {
   const count = reader.u8();
   if (count > MAX_CANDIDATES) throw new DecodeError('pair-candidates', `${count} endpoints`);
   return Array.from({ length: count }, () => {
     const flags = reader.u8();
     const ip = ipFromBytes(reader.bytes((flags & IPV6) === 0 ? 4 : 16));
-    return { ip, port: reader.u16be(), isSeen: (flags & SEEN) !== 0 };
+    return { ip, port: reader.u16be(), isObserved: (flags & SEEN) !== 0 };
   });
 }
 
@@ -98,16 +98,20 @@ export function readCandidates(reader: ByteReader): readonly Candidate[] {
  * hosts share a public address, because they would reach unrelated hosts.
  * @param isOwn Whether an address belongs to the overlay.
  */
-export function usable(
-  theirs: readonly Candidate[],
-  ours: readonly Candidate[],
+export function usableCandidates(
+  theirs: readonly NatCandidate[],
+  ours: readonly NatCandidate[],
   isOwn: (ip: Ip) => boolean,
 ): readonly Endpoint[] {
-  const seenAs = new Set(ours.filter(({ isSeen }) => isSeen).map(({ ip }) => ip));
-  const isBehindSameNat = theirs.some(({ isSeen, ip }) => isSeen && seenAs.has(ip));
+  const observedEndpoint = new Set(
+    ours.filter(({ isObserved: isSeen }) => isSeen).map(({ ip }) => ip),
+  );
+  const isBehindSameNat = theirs.some(
+    ({ isObserved: isSeen, ip }) => isSeen && observedEndpoint.has(ip),
+  );
   const ports = new Map<Ip, number>();
   return theirs.filter((candidate) => {
-    const { ip, isSeen } = candidate;
+    const { ip, isObserved: isSeen } = candidate;
     const count = ports.get(ip) ?? 0;
     ports.set(ip, count + 1);
     const isReachable = isSeen || isBehindSameNat || !isPrivate(ip);
@@ -119,7 +123,7 @@ export function usable(
  * Returns a neighbour's usable endpoints other than the connection's remote address. Private
  * addresses are only included if the remote address is private too.
  */
-export const besides = (
+export const alternativeEndpoints = (
   remote: Ip,
   theirs: readonly Endpoint[],
   isOwn: (ip: Ip) => boolean,
@@ -145,7 +149,7 @@ function isValidRemote({ ip, port }: Endpoint, isOwn: (ip: Ip) => boolean): bool
  * Returns true if neighbours observe different ports on one address, which indicates a symmetric
  * NAT.
  */
-export function changesPorts(candidates: readonly Candidate[]): boolean {
-  const seen = candidates.filter(({ isSeen }) => isSeen);
+export function isSymmetricNat(candidates: readonly NatCandidate[]): boolean {
+  const seen = candidates.filter(({ isObserved: isSeen }) => isSeen);
   return seen.some((a) => seen.some((b) => a.ip === b.ip && a.port !== b.port));
 }

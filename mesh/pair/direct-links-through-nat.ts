@@ -21,16 +21,20 @@
  */
 import { createHmac, hkdfSync, timingSafeEqual } from 'node:crypto';
 import { ByteReader, ByteWriter, concatBytes, utf8, wipe } from '../../core/bytes.js';
-import { earliest, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
 import { DecodeError } from '../../core/errors.js';
-import { type Endpoint, familyOf, type Ip } from '../../core/ip.js';
+import { type Endpoint, type Ip, ipFamily } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import { type AnyChannel, type GossipSender, NO_SENDER } from '../gossip-channel.js';
+import {
+  type GossipSender,
+  NOOP_GOSSIP_SENDER,
+  type PartialGossipChannel,
+} from '../gossip-channel.js';
 import { OLD_STYLE_OVERLAY } from '../overlay.js';
 import type { OverlaySwitch, OverlaySwitchAction } from '../overlay-switch.js';
-import { type Candidate, changesPorts, usable } from './candidates.js';
-import type { Paired } from './pair-key-exchange.js';
+import { isSymmetricNat, type NatCandidate, usableCandidates } from './candidates.js';
+import type { PairKeyResult } from './pair-key-exchange.js';
 
 const DIRECT_CHANNEL = 'direct';
 const KIND = { go: 0, control: 1, ready: 2, end: 3 } as const;
@@ -102,7 +106,7 @@ interface Pair {
   /** When to request the next key, or null to wait until traffic needs one. */
   requestAtMs: number | null;
   /** The likely cause if the last attempt failed, or null if no attempt has been made. */
-  fault: DirectFault | null;
+  fault: HolePunchFailure | null;
   readonly attempts: TokenBucket;
 }
 
@@ -110,15 +114,15 @@ interface Pair {
  * Why hole punching failed: a symmetric NAT at the local end, the remote end or both, or no
  * response (`silent`).
  */
-export type DirectFault = 'ports-here' | 'ports-there' | 'ports-both' | 'silent';
+export type HolePunchFailure = 'ports-here' | 'ports-there' | 'ports-both' | 'silent';
 
 export interface DirectLinkStatus {
   readonly peer: PeerName;
   readonly isOpen: boolean;
-  readonly fault: DirectFault | null;
+  readonly fault: HolePunchFailure | null;
 }
 
-export interface DirectLinksModules {
+export interface DirectLinksDeps {
   readonly overlays: Pick<
     OverlaySwitch,
     'prepare' | 'confirm' | 'stop' | 'handleControl' | 'renewKey' | 'useNewKey'
@@ -126,7 +130,7 @@ export interface DirectLinksModules {
   /** Requests a new pair key from the peer. */
   readonly want: (peer: PeerName, nowMs: number) => void;
   /** Returns this host's current candidates. */
-  readonly candidates: () => readonly Candidate[];
+  readonly candidates: () => readonly NatCandidate[];
   /** Whether there is a regular session with the peer, which makes a direct link unnecessary. */
   readonly hasSession: (peer: PeerName) => boolean;
   /** Whether an address belongs to the overlay, which must not be tunnelled over itself. */
@@ -136,12 +140,12 @@ export interface DirectLinksModules {
   readonly count: (event: string) => void;
 }
 
-export class DirectLinks implements AnyChannel {
+export class DirectLinks implements PartialGossipChannel {
   readonly name = DIRECT_CHANNEL;
   /** The gossip sender, which the mesh sets when it registers this channel. */
-  sender: GossipSender = NO_SENDER;
+  sender: GossipSender = NOOP_GOSSIP_SENDER;
   readonly #self: PeerName;
-  readonly #modules: DirectLinksModules;
+  readonly #deps: DirectLinksDeps;
   /** State by peer, least recently used first. BOUNDED by MAX_PAIRS. */
   readonly #pairs = new Map<PeerName, Pair>();
   /** Links by connection ID. BOUNDED by MAX_PAIRS. */
@@ -151,9 +155,9 @@ export class DirectLinks implements AnyChannel {
   /** Direct links use negative connection IDs, because sessions use positive ones. */
   #nextId = -1;
 
-  constructor(self: PeerName, modules: DirectLinksModules) {
+  constructor(self: PeerName, deps: DirectLinksDeps) {
     this.#self = self;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /** The peers that currently have an open direct link. */
@@ -177,16 +181,16 @@ export class DirectLinks implements AnyChannel {
     this.#pairs.set(peer, pair);
   }
 
-  handlePaired(paired: Paired, nowMs: number): void {
+  handlePaired(paired: PairKeyResult, nowMs: number): void {
     const { peer, epoch, ours, theirs, roundTripMs } = paired;
-    if (this.#modules.hasSession(peer)) return;
+    if (this.#deps.hasSession(peer)) return;
     const pair = this.#pairWith(peer, nowMs);
     pair.requestAtMs = null;
     if (pair.link?.state === 'open') {
       this.#renewKey(pair.link, paired, nowMs);
       return;
     }
-    if (JSON.stringify(this.#modules.candidates()) !== JSON.stringify(ours)) {
+    if (JSON.stringify(this.#deps.candidates()) !== JSON.stringify(ours)) {
       // Our candidates have changed since the key request, so request another key.
       pair.requestAtMs = nowMs;
       return;
@@ -195,7 +199,7 @@ export class DirectLinks implements AnyChannel {
     const isNew = pair.ours !== tried.ours || pair.theirs !== tried.theirs;
     if (isNew) Object.assign(pair, tried, { failures: 0 });
     else if (nowMs < pair.backoffUntilMs) return;
-    const endpoints = inCommonFamilies(usable(theirs, ours, this.#modules.isOwn), ours);
+    const endpoints = inCommonFamilies(usableCandidates(theirs, ours, this.#deps.isOwn), ours);
     if (endpoints.length === 0) return;
     if (!pair.attempts.tryTake(nowMs) || !this.#attempts.tryTake(nowMs)) {
       pair.requestAtMs = nowMs + RETRY_MS;
@@ -212,7 +216,7 @@ export class DirectLinks implements AnyChannel {
    * last attempt.
    */
   handleSeen(nowMs: number): void {
-    const ours = JSON.stringify(this.#modules.candidates());
+    const ours = JSON.stringify(this.#deps.candidates());
     const moved = [...this.#pairs.values()].filter(
       (pair) => pair.link?.state !== 'open' && pair.ours !== ours,
     );
@@ -227,7 +231,7 @@ export class DirectLinks implements AnyChannel {
     this.#pairs.delete(peer);
     const wasOpen = pair.link?.state === 'open';
     this.#giveUp(pair);
-    if (wasOpen) this.#modules.onChange();
+    if (wasOpen) this.#deps.onChange();
   }
 
   /** Closes the links to all peers for which `shouldKeep` returns false. */
@@ -250,10 +254,10 @@ export class DirectLinks implements AnyChannel {
     const number = reader.u32be();
     const tag = reader.u8();
     const message = this.#authenticate(link, payload, number);
-    if (message === null) this.#modules.count('direct-control-refused');
+    if (message === null) this.#deps.count('direct-control-refused');
     else if (kind === KIND.ready) this.#handleReady(link, tag);
     else if (kind === KIND.end) this.#handleEnd(link, nowMs);
-    else this.#modules.overlays.handleControl(link.connId, tag, message, nowMs);
+    else this.#deps.overlays.handleControl(link.connId, tag, message, nowMs);
   }
 
   /** Handles an overlay action. Returns false if the action does not belong to a direct link. */
@@ -273,7 +277,7 @@ export class DirectLinks implements AnyChannel {
       const atMs = Math.min(
         ...[link?.dueAtMs ?? Infinity, requestAtMs ?? Infinity, activeMs + UNUSED_MS],
       );
-      next = earliest(next, { atMs, reason: 'direct links' });
+      next = earliestTimeout(next, { atMs, reason: 'direct links' });
     }
     return next;
   }
@@ -295,17 +299,17 @@ export class DirectLinks implements AnyChannel {
       }
       if (pair.requestAtMs !== null && nowMs >= pair.requestAtMs) {
         pair.requestAtMs = nowMs + KEY_REQUEST_INTERVAL_MS;
-        this.#modules.want(peer, nowMs);
+        this.#deps.want(peer, nowMs);
       }
     }
   }
 
-  #prepare(paired: Paired, endpoints: readonly Endpoint[], nowMs: number): Link {
+  #prepare(paired: PairKeyResult, endpoints: readonly Endpoint[], nowMs: number): Link {
     const { peer, epoch, cipher, roundTripMs } = paired;
     const { sessionKey, connectionUid, macKey } = deriveSecrets(paired.linkKey);
     const connId = this.#nextId--;
     const [first, ...others] = endpoints as readonly [Endpoint, ...Endpoint[]];
-    this.#modules.overlays.prepare(
+    this.#deps.overlays.prepare(
       {
         connId,
         localPeer: this.#self,
@@ -317,7 +321,7 @@ export class DirectLinks implements AnyChannel {
         localIp: '',
         remoteIp: first.ip,
         remotePort: first.port,
-        others,
+        alternativeEndpoints: others,
         isDirect: true,
       },
       [OLD_STYLE_OVERLAY],
@@ -343,8 +347,8 @@ export class DirectLinks implements AnyChannel {
   #begin(link: Link, nowMs: number): void {
     link.state = 'trying';
     link.dueAtMs = nowMs + TRY_MS;
-    this.#modules.count('direct-attempts');
-    this.#modules.overlays.confirm(link.connId);
+    this.#deps.count('direct-attempts');
+    this.#deps.overlays.confirm(link.connId);
   }
 
   #open(link: Link, nowMs: number): void {
@@ -355,10 +359,9 @@ export class DirectLinks implements AnyChannel {
     pair.failures = 0;
     // Refund the attempt only if it probed a single address. Otherwise a peer could list a third
     // party's address next to its own and trigger unlimited probes.
-    if (link.isSingleAddress)
-      for (const bucket of [pair.attempts, this.#attempts]) bucket.giveBack();
-    this.#modules.count('direct-links-opened');
-    this.#modules.onChange();
+    if (link.isSingleAddress) for (const bucket of [pair.attempts, this.#attempts]) bucket.refund();
+    this.#deps.count('direct-links-opened');
+    this.#deps.onChange();
   }
 
   #fail(link: Link, nowMs: number): void {
@@ -370,12 +373,12 @@ export class DirectLinks implements AnyChannel {
       // Retry immediately, because a NAT may have restarted and assigned a different port.
       pair.requestAtMs = nowMs;
       pair.backoffUntilMs = 0;
-      this.#modules.count('direct-links-lost');
-      this.#modules.onChange();
+      this.#deps.count('direct-links-lost');
+      this.#deps.onChange();
       return;
     }
     pair.failures += 1;
-    this.#modules.count('direct-attempts-failed');
+    this.#deps.count('direct-attempts-failed');
     if (pair.failures === 1) pair.requestAtMs = nowMs + RETRY_MS;
     if (pair.failures >= MAX_FAILURES) pair.backoffUntilMs = nowMs + BACKOFF_MS;
   }
@@ -394,7 +397,7 @@ export class DirectLinks implements AnyChannel {
     if (link === null) return;
     pair.link = null;
     this.#links.delete(link.connId);
-    this.#modules.overlays.stop(link.connId);
+    this.#deps.overlays.stop(link.connId);
     wipe(link.macKey);
   }
 
@@ -402,11 +405,11 @@ export class DirectLinks implements AnyChannel {
    * Installs a new key for decryption and notifies the peer. Encryption switches over once the peer
    * confirms.
    */
-  #renewKey(link: Link, { linkKey, epoch }: Paired, nowMs: number): void {
+  #renewKey(link: Link, { linkKey, epoch }: PairKeyResult, nowMs: number): void {
     const { sessionKey, macKey } = deriveSecrets(linkKey);
     link.dueAtMs = nowMs + RENEW_MS;
     link.newEpoch = epoch;
-    this.#modules.overlays.renewKey(link.connId, keyNumber(link, epoch), sessionKey);
+    this.#deps.overlays.renewKey(link.connId, keyNumber(link, epoch), sessionKey);
     wipe(sessionKey);
     wipe(macKey);
     this.#send(link, KIND.ready, epoch, new Uint8Array(0));
@@ -423,7 +426,7 @@ export class DirectLinks implements AnyChannel {
   #handleReady(link: Link, epoch: number): void {
     if (link.newEpoch === epoch) {
       link.newEpoch = null;
-      this.#modules.overlays.useNewKey(link.connId);
+      this.#deps.overlays.useNewKey(link.connId);
     }
   }
 
@@ -494,13 +497,16 @@ const macOf = (key: Uint8Array, source: PeerName, content: Uint8Array): Uint8Arr
  * it rarely uses NAT.
  */
 function inCommonFamilies(theirs: readonly Endpoint[], ours: readonly Endpoint[]): Endpoint[] {
-  const own = new Set(ours.map(({ ip }) => familyOf(ip)));
-  const common = theirs.filter(({ ip }) => own.has(familyOf(ip)));
-  return common.sort((a, b) => familyOf(b.ip) - familyOf(a.ip));
+  const own = new Set(ours.map(({ ip }) => ipFamily(ip)));
+  const common = theirs.filter(({ ip }) => own.has(ipFamily(ip)));
+  return common.sort((a, b) => ipFamily(b.ip) - ipFamily(a.ip));
 }
 
-function diagnoseNat(ours: readonly Candidate[], theirs: readonly Candidate[]): DirectFault {
-  const [here, there] = [changesPorts(ours), changesPorts(theirs)];
+function diagnoseNat(
+  ours: readonly NatCandidate[],
+  theirs: readonly NatCandidate[],
+): HolePunchFailure {
+  const [here, there] = [isSymmetricNat(ours), isSymmetricNat(theirs)];
   if (here && there) return 'ports-both';
   return here ? 'ports-here' : there ? 'ports-there' : 'silent';
 }

@@ -19,17 +19,21 @@
  * MTU u16be ‖ destination u48.
  */
 import { ByteReader, ByteWriter, concatBytes, equalBytes, utf8 } from '../../core/bytes.js';
-import { agreementKeyOf, hostIdOf } from '../../core/crypto/host-key.js';
-import { KeyPurpose, NoiseHandshake, RENEW } from '../../core/crypto/noise.js';
+import { agreementPublicKey, computeHostId } from '../../core/crypto/host-key.js';
+import { KeyPurpose, KK_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
 import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import { type AnyChannel, type GossipSender, NO_SENDER } from '../gossip-channel.js';
+import {
+  type GossipSender,
+  NOOP_GOSSIP_SENDER,
+  type PartialGossipChannel,
+} from '../gossip-channel.js';
 import type { KeyBook } from '../members/key-book.js';
 import type { PairKey } from '../overlay.js';
 import type { Cipher } from '../peer/negotiate-cipher.js';
-import { type Candidate, readCandidates, writeCandidates } from './candidates.js';
+import { type NatCandidate, readCandidates, writeCandidates } from './candidates.js';
 
 const PAIR_CHANNEL = 'pair';
 const KIND = { request: 0, response: 1, mtu: 2 } as const;
@@ -64,14 +68,14 @@ type NextHops = ReadonlyMap<PeerName, PeerName>;
 interface KeyRequest {
   readonly message: Uint8Array;
   readonly noise: NoiseHandshake;
-  readonly candidates: readonly Candidate[];
+  readonly candidates: readonly NatCandidate[];
   readonly sinceMs: number;
   /** When the request was last transmitted. */
   sentMs: number;
 }
 
 /** The result of a completed pair key exchange. */
-export interface Paired {
+export interface PairKeyResult {
   readonly peer: PeerName;
   /** The shared secret for a direct link. */
   readonly linkKey: Uint8Array;
@@ -80,8 +84,8 @@ export interface Paired {
   /** The measured RTT, or null if the peer initiated the exchange. */
   readonly roundTripMs: number | null;
   /** The local and remote NAT traversal candidates that were exchanged. */
-  readonly ours: readonly Candidate[];
-  readonly theirs: readonly Candidate[];
+  readonly ours: readonly NatCandidate[];
+  readonly theirs: readonly NatCandidate[];
 }
 
 /** The state of the exchange with one peer. */
@@ -99,46 +103,46 @@ interface Exchange {
   readonly answers: TokenBucket;
 }
 
-export interface PairingModules {
+export interface PairKeyExchangeDeps {
   readonly keys: KeyBook;
   readonly random: Random;
   /** Passes a new key to the data plane, which copies it. */
   readonly onKey: (peer: PeerName, key: PairKey) => void;
   /** Returns this host's NAT traversal candidates. */
-  readonly candidates: () => readonly Candidate[];
-  readonly onPaired: (paired: Paired, nowMs: number) => void;
+  readonly candidates: () => readonly NatCandidate[];
+  readonly onPaired: (paired: PairKeyResult, nowMs: number) => void;
   /** Called when a relay reports the path MTU to a peer. */
   readonly onMtu: (peer: PeerName, mtu: number) => void;
   /** Increments the counter for an event. */
   readonly count: (name: string) => void;
 }
 
-export class Pairing implements AnyChannel {
+export class PairKeyExchange implements PartialGossipChannel {
   readonly name = PAIR_CHANNEL;
   /** The gossip sender, which the mesh sets when it registers this channel. */
-  sender: GossipSender = NO_SENDER;
+  sender: GossipSender = NOOP_GOSSIP_SENDER;
   readonly #self: PeerName;
   readonly #hasAegis: boolean;
-  readonly #modules: PairingModules;
+  readonly #deps: PairKeyExchangeDeps;
   readonly #checks = new TokenBucket(HANDSHAKE_RATE, 0);
   /** Exchange state by peer, least recently used first. BOUNDED by MAX_PEERS. */
   readonly #exchanges = new Map<PeerName, Exchange>();
 
   constructor(
     options: { readonly name: PeerName; readonly ciphers: readonly Cipher[] },
-    modules: PairingModules,
+    deps: PairKeyExchangeDeps,
   ) {
     this.#self = options.name;
     this.#hasAegis = options.ciphers.includes('aegis-256');
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
    * Sends or retransmits a key request. The data plane calls this every second while it needs a
    * key.
    */
-  want(peer: PeerName, nowMs: number): void {
-    const theirKey = this.#modules.keys.keyOf(peer);
+  requestKey(peer: PeerName, nowMs: number): void {
+    const theirKey = this.#deps.keys.keyOf(peer);
     if (theirKey === null) return;
     const exchange = this.#exchangeWith(peer, nowMs);
     if (exchange.answered !== null && nowMs - exchange.answered.atMs < RESPONSE_HOLDOFF_MS) return;
@@ -148,7 +152,7 @@ export class Pairing implements AnyChannel {
     if (request === null) return;
     const ageMs = nowMs - request.sinceMs;
     if (ageMs > FAST_RETRY_PERIOD_MS && nowMs - request.sentMs < ageMs / 2) return;
-    this.#modules.count('pair-asks-sent');
+    this.#deps.count('pair-requests-sent');
     request.sentMs = nowMs;
     this.sender.unicast(peer, request.message);
   }
@@ -168,7 +172,7 @@ export class Pairing implements AnyChannel {
 
   /** Returns the peers that support end-to-end encryption and are only reachable through relays. */
   behindRelays(unicast: NextHops, direct: ReadonlySet<PeerName>): ReadonlySet<PeerName> {
-    const { keys } = this.#modules;
+    const { keys } = this.#deps;
     const found = new Set<PeerName>();
     for (const [peer, hop] of unicast) {
       if (hop !== peer && !direct.has(peer) && keys.keyOf(peer) !== null) found.add(peer);
@@ -200,7 +204,7 @@ export class Pairing implements AnyChannel {
       const mtu = Math.max(reader.u16be(), MIN_MTU);
       const destination = reader.u48be() as PeerName;
       // This message is unauthenticated, but a forged one can only reduce throughput.
-      if (this.#exchanges.has(destination)) this.#modules.onMtu(destination, mtu);
+      if (this.#exchanges.has(destination)) this.#deps.onMtu(destination, mtu);
     } else {
       throw new DecodeError('pair-message', `message ${kind} of ${payload.length} bytes`);
     }
@@ -212,24 +216,24 @@ export class Pairing implements AnyChannel {
    */
   #createRequest(peer: PeerName, theirKey: Uint8Array, nowMs: number): KeyRequest | null {
     const noise = this.#begin(true, peer, theirKey);
-    const candidates = this.#modules.candidates();
+    const candidates = this.#deps.candidates();
     const payload = concatBytes(Uint8Array.of(this.#hasAegis ? 1 : 0), writeCandidates(candidates));
     try {
       const message = concatBytes(Uint8Array.of(KIND.request), noise.write(payload));
       return { message, noise, candidates, sinceMs: nowMs, sentMs: nowMs };
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
-      this.#modules.count('pair-key-invalid');
+      this.#deps.count('pair-key-invalid');
       return null;
     }
   }
 
   #handleRequest(request: Uint8Array, peer: PeerName, nowMs: number): void {
-    const { keys, count, onKey } = this.#modules;
+    const { keys, count, onKey } = this.#deps;
     const theirKey = keys.keyOf(peer);
     if (theirKey === null) {
       // The peer's identity may not have arrived yet. The peer will retry in a second.
-      count('pair-ask-of-unknown-host');
+      count('pair-request-from-unknown-host');
       return;
     }
     const exchange = this.#exchangeWith(peer, nowMs);
@@ -252,13 +256,13 @@ export class Pairing implements AnyChannel {
     if (!this.#allows(exchange.answers, nowMs)) return;
     const epoch = (exchange.epoch + 1) & 0xff;
     const cipher = CIPHERS[hasAegis ? 1 : 0];
-    const ours = this.#modules.candidates();
+    const ours = this.#deps.candidates();
     const payload = concatBytes(Uint8Array.of(hasAegis ? 1 : 0, epoch), writeCandidates(ours));
     const response = concatBytes(Uint8Array.of(KIND.response), noise.write(payload));
     exchange.request = null;
     exchange.epoch = epoch;
     exchange.answered = { request: request.slice(), response, atMs: nowMs };
-    count('pair-asks-answered');
+    count('pair-requests-answered');
     // Install the key first, because encrypted frames may arrive as soon as the peer has the
     // response.
     onKey(peer, { cipher, key: noise.export(KeyPurpose.data), epoch, isReady: false });
@@ -266,11 +270,11 @@ export class Pairing implements AnyChannel {
     const linkKey = noise.export(KeyPurpose.directLink);
     noise.dispose();
     const agreed = { peer, linkKey, epoch, cipher };
-    this.#modules.onPaired({ ...agreed, roundTripMs: null, ours, theirs }, nowMs);
+    this.#deps.onPaired({ ...agreed, roundTripMs: null, ours, theirs }, nowMs);
   }
 
   #handleResponse(response: Uint8Array, peer: PeerName, nowMs: number): void {
-    const { keys, count, onKey } = this.#modules;
+    const { keys, count, onKey } = this.#deps;
     const exchange = this.#exchanges.get(peer);
     const request = exchange?.request ?? null;
     const theirKey = keys.keyOf(peer);
@@ -288,25 +292,25 @@ export class Pairing implements AnyChannel {
     const linkKey = request.noise.export(KeyPurpose.directLink);
     request.noise.dispose();
     const [ours, roundTripMs] = [request.candidates, nowMs - request.sentMs];
-    this.#modules.onPaired({ peer, linkKey, epoch, cipher, roundTripMs, ours, theirs }, nowMs);
+    this.#deps.onPaired({ peer, linkKey, epoch, cipher, roundTripMs, ours, theirs }, nowMs);
   }
 
   #begin(initiator: boolean, peer: PeerName, theirKey: Uint8Array): NoiseHandshake {
-    const { keys, random } = this.#modules;
+    const { keys, random } = this.#deps;
     const { hostKey } = keys;
-    const ids = [hostIdOf(this.#self, hostKey.publicKey), hostIdOf(peer, theirKey)];
-    return new NoiseHandshake(RENEW, {
+    const ids = [computeHostId(this.#self, hostKey.publicKey), computeHostId(peer, theirKey)];
+    return new NoiseHandshake(KK_PATTERN, {
       initiator,
       prologue: concatBytes(utf8('pair'), ...(initiator ? ids : ids.reverse())),
-      own: hostKey.agreement,
-      theirs: agreementKeyOf(theirKey),
+      localStatic: hostKey.agreement,
+      remoteStatic: agreementPublicKey(theirKey),
       random,
     });
   }
 
   #allows(budget: TokenBucket, nowMs: number): boolean {
     if (budget.tryTake(nowMs)) return true;
-    this.#modules.count('pair-messages-too-often');
+    this.#deps.count('pair-messages-too-often');
     return false;
   }
 
@@ -318,7 +322,7 @@ export class Pairing implements AnyChannel {
       answered: null,
       answers: new TokenBucket(RESPONSE_RATE, nowMs),
       // Start at a random epoch, because the peer may still have keys from before our restart.
-      epoch: this.#modules.random.bytes(1)[0] as number,
+      epoch: this.#deps.random.bytes(1)[0] as number,
     };
     this.#exchanges.set(peer, exchange);
     if (this.#exchanges.size > MAX_PEERS) {

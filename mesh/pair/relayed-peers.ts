@@ -11,11 +11,11 @@ import type { MeshOptions } from '../mesh-types.js';
 import type { ForwardingTables } from '../overlay.js';
 import type { OverlaySwitch } from '../overlay-switch.js';
 import type { SessionTable } from '../peer/session-table.js';
-import { type Candidate, ownCandidates, type Sighting } from './candidates.js';
+import { type AddressObservation, localCandidates, type NatCandidate } from './candidates.js';
 import { DirectLinks } from './direct-links-through-nat.js';
-import { Pairing } from './pair-key-exchange.js';
+import { PairKeyExchange } from './pair-key-exchange.js';
 
-export interface RelayedPeersModules {
+export interface RelayedPeersDeps {
   readonly random: Random;
   readonly overlays: OverlaySwitch;
   readonly sessions: SessionTable;
@@ -27,11 +27,11 @@ export interface RelayedPeersModules {
 
 export class RelayedPeers {
   /** The pair key exchange, or null if the network has no password and therefore no host keys. */
-  readonly pairing: Pairing | null;
+  readonly pairing: PairKeyExchange | null;
   /** The hole punching state, or null if there is no password or discovery is disabled. */
   readonly direct: DirectLinks | null;
   readonly #options: MeshOptions;
-  readonly #modules: RelayedPeersModules;
+  readonly #deps: RelayedPeersDeps;
   /** The forwarding tables from the topology, before direct links are added. */
   #forwarding: ForwardingTables | null = null;
   /**
@@ -40,9 +40,9 @@ export class RelayedPeers {
    */
   readonly #lingering = new Set<PeerName>();
 
-  constructor(options: MeshOptions, modules: RelayedPeersModules) {
+  constructor(options: MeshOptions, deps: RelayedPeersDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     this.pairing = this.#makePairing();
     this.direct = this.pairing === null || !options.discovery ? null : this.#makeDirectLinks();
   }
@@ -50,8 +50,8 @@ export class RelayedPeers {
   /**
    * Returns true if a neighbour observes a source address that is not local, which indicates NAT.
    */
-  isTranslated(): boolean {
-    const seen = this.#candidates().filter(({ isSeen }) => isSeen);
+  isBehindNat(): boolean {
+    const seen = this.#candidates().filter(({ isObserved: isSeen }) => isSeen);
     const own = new Set(this.#observations().map(({ local }) => local));
     return seen.some(({ ip }) => !own.has(ip));
   }
@@ -85,11 +85,11 @@ export class RelayedPeers {
     return isLinked;
   }
 
-  #makePairing(): Pairing | null {
+  #makePairing(): PairKeyExchange | null {
     const { name, ciphers, members } = this.#options;
     if (members === null) return null;
-    const { random, overlays, count } = this.#modules;
-    return new Pairing(
+    const { random, overlays, count } = this.#deps;
+    return new PairKeyExchange(
       { name, ciphers },
       {
         keys: members,
@@ -104,11 +104,11 @@ export class RelayedPeers {
   }
 
   #makeDirectLinks(): DirectLinks {
-    const { name, isOwn = () => false } = this.#options;
-    const { overlays, sessions, count } = this.#modules;
+    const { name, isOverlayAddress: isOwn = () => false } = this.#options;
+    const { overlays, sessions, count } = this.#deps;
     return new DirectLinks(name, {
       overlays,
-      want: (peer, nowMs) => this.pairing?.want(peer, nowMs),
+      want: (peer, nowMs) => this.pairing?.requestKey(peer, nowMs),
       candidates: () => this.#candidates(),
       hasSession: (peer) => sessions.byPeer(peer) !== undefined,
       isOwn,
@@ -121,14 +121,14 @@ export class RelayedPeers {
   }
 
   /** Returns this host's NAT traversal candidates. */
-  #candidates(): readonly Candidate[] {
-    return ownCandidates(this.#options.port, this.#observations());
+  #candidates(): readonly NatCandidate[] {
+    return localCandidates(this.#options.port, this.#observations());
   }
 
-  #observations(): readonly Sighting[] {
-    return [...this.#modules.sessions.admitted()].flatMap(({ localAddr, seenAs }) => {
+  #observations(): readonly AddressObservation[] {
+    return [...this.#deps.sessions.admitted()].flatMap(({ localAddr, observedEndpoint }) => {
       const local = parseEndpoint(localAddr)?.ip;
-      return local === undefined ? [] : [{ local, seen: seenAs }];
+      return local === undefined ? [] : [{ local, seen: observedEndpoint }];
     });
   }
 
@@ -146,7 +146,7 @@ export class RelayedPeers {
     const { name } = this.#options;
     const own = [...(broadcast.get(name) ?? []), ...lost];
     const tables = { ...this.#forwarding, peers, direct, sealed };
-    this.#modules.overlays.setForwarding(
+    this.#deps.overlays.setForwarding(
       lost.length === 0 ? tables : { ...tables, broadcast: new Map([...broadcast, [name, own]]) },
     );
   }
@@ -156,7 +156,7 @@ export class RelayedPeers {
    * unreliable direct path is better than none.
    */
   #neighboursWithoutRoute(unicast: ReadonlyMap<PeerName, PeerName>): readonly PeerName[] {
-    return [...this.#modules.sessions.admitted()]
+    return [...this.#deps.sessions.admitted()]
       .filter(({ introduction, establishedMs }) => {
         return establishedMs !== null && !unicast.has(introduction.name);
       })
@@ -168,7 +168,7 @@ export class RelayedPeers {
     for (const peer of this.#lingering) {
       if (open.has(peer)) continue;
       this.#lingering.delete(peer);
-      this.#modules.onUnlinked(peer);
+      this.#deps.onUnlinked(peer);
     }
   }
 }

@@ -15,7 +15,7 @@ import { TokenBucket } from '../../core/rate-limit.js';
 export const ACCEPT_BURST = 20;
 export const ACCEPT_INTERVAL_MS = 50;
 /** Maximum number of queued connections. Routers give up after waiting for 10 s. */
-export const MAX_WAITING = 500;
+export const MAX_QUEUED_CONNECTIONS = 500;
 
 /**
  * Maximum number of bytes buffered per queued connection. Before receiving anything, a router sends
@@ -34,7 +34,7 @@ const REFUND_INTERVAL_MS = 60_000;
 /** Maximum number of hosts tracked for refunds. Further hosts get no refund. */
 const MAX_REFUNDED = 4_096;
 
-export interface Caller {
+export interface InboundConnection {
   readonly connId: number;
   /** The source address as `ip:port`. */
   readonly remoteAddr: string;
@@ -42,12 +42,12 @@ export interface Caller {
 }
 
 interface Waiting {
-  readonly caller: Caller;
+  readonly caller: InboundConnection;
   /** Bytes received while queued. BOUNDED by MAX_EARLY_BYTES. */
   early: Uint8Array;
 }
 
-export class AcceptGate {
+export class AcceptRateLimiter {
   readonly #bucket = new TokenBucket({ capacity: ACCEPT_BURST, refillMs: ACCEPT_INTERVAL_MS }, 0);
   /** Queued connections in arrival order. BOUNDED by MAX_WAITING. */
   readonly #waiting: Waiting[] = [];
@@ -65,19 +65,19 @@ export class AcceptGate {
    * Queues a connection. If the queue overflows, returns the connection to reject. That is the
    * oldest connection from the busiest source, so that a flood only displaces its own connections.
    */
-  add(caller: Caller): Caller | null {
+  add(caller: InboundConnection): InboundConnection | null {
     this.#waiting.push({ caller, early: new Uint8Array(0) });
-    if (this.#waiting.length <= MAX_WAITING) return null;
+    if (this.#waiting.length <= MAX_QUEUED_CONNECTIONS) return null;
     const counts = new Map<string, number>();
     let busiest = '';
     for (const waiting of this.#waiting) {
-      const host = callerOf(waiting.caller.remoteAddr);
+      const host = rateLimitKey(waiting.caller.remoteAddr);
       const count = (counts.get(host) ?? 0) + 1;
       counts.set(host, count);
       if (count > (counts.get(busiest) ?? 0)) busiest = host;
     }
     const index = this.#waiting.findIndex(
-      (waiting) => callerOf(waiting.caller.remoteAddr) === busiest,
+      (waiting) => rateLimitKey(waiting.caller.remoteAddr) === busiest,
     );
     return this.#waiting.splice(index, 1)[0]?.caller ?? null;
   }
@@ -106,13 +106,13 @@ export class AcceptGate {
    * Selection alternates between round-robin by host and arrival order, so that neither one busy
    * host nor many new hosts can starve a connection.
    */
-  take(nowMs: number): { readonly caller: Caller; readonly early: Uint8Array } | null {
+  take(nowMs: number): { readonly caller: InboundConnection; readonly early: Uint8Array } | null {
     if (this.#waiting.length === 0 || !this.#bucket.tryTake(nowMs)) return null;
     this.#useRoundRobin = !this.#useRoundRobin;
     const next = this.#useRoundRobin ? this.#nextIndex() : 0;
     const [waiting] = this.#waiting.splice(next, 1);
     if (waiting === undefined) return null;
-    const host = callerOf(waiting.caller.remoteAddr);
+    const host = rateLimitKey(waiting.caller.remoteAddr);
     this.#served.delete(host);
     this.#served.add(host);
     const [oldest] = this.#served;
@@ -124,7 +124,7 @@ export class AcceptGate {
   #nextIndex(): number {
     const first = new Map<string, number>();
     for (const [index, { caller }] of this.#waiting.entries()) {
-      const host = callerOf(caller.remoteAddr);
+      const host = rateLimitKey(caller.remoteAddr);
       if (!this.#served.has(host)) return index;
       if (!first.has(host)) first.set(host, index);
     }
@@ -136,15 +136,15 @@ export class AcceptGate {
   }
 
   /** Refunds the rate limit token of a connection that was admitted. */
-  welcome(remoteAddr: string, nowMs: number): void {
+  refundToken(remoteAddr: string, nowMs: number): void {
     for (const [host, atMs] of this.#refunded) {
       if (nowMs - atMs < REFUND_INTERVAL_MS) break;
       this.#refunded.delete(host);
     }
-    const host = callerOf(remoteAddr);
+    const host = rateLimitKey(remoteAddr);
     if (this.#refunded.has(host) || this.#refunded.size >= MAX_REFUNDED) return;
     this.#refunded.set(host, nowMs);
-    this.#bucket.giveBack();
+    this.#bucket.refund();
   }
 
   nextTimeout(nowMs: number): Timeout | null {
@@ -157,7 +157,7 @@ export class AcceptGate {
  * Returns the rate limiting key for a source: its IPv4 address, or its IPv6 /64 prefix. One host or
  * customer usually controls a whole /64.
  */
-export function callerOf(remoteAddr: string): string {
+export function rateLimitKey(remoteAddr: string): string {
   const ip = parseEndpoint(remoteAddr)?.ip ?? null;
   if (ip === null || !isIpv6(ip)) return ip ?? remoteAddr;
   return networkOf({ address: ip, prefixLength: 64 }).address;

@@ -3,17 +3,17 @@
  * connections they compare the same connection UIDs, and so reach the same result.
  * Source: docs/reference/wire-protocol.md 3.10, 3.11.
  */
-import { ipOf, isIpv6 } from '../../core/ip.js';
+import { endpointIp, isIpv6 } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { excerpt } from '../../core/text.js';
 import { type DataCipher, OLD_STYLE_OVERLAY } from '../overlay.js';
 import {
+  type CloseReason,
   CONNECTED_TO_SELF,
-  type LeaveReason,
-  leaveLater,
-  ORIGINAL_OVER_IPV6,
-} from './leave-reasons.js';
-import { type Cipher, commonCipher, noCommonCipherText } from './negotiate-cipher.js';
+  LEGACY_PEER_OVER_IPV6,
+  localCloseReason,
+} from './close-reasons.js';
+import { type Cipher, commonCipher, noCommonCipherMessage } from './negotiate-cipher.js';
 
 /** The properties of the new connection that admission depends on. */
 export interface AdmissionRequest {
@@ -79,7 +79,7 @@ export interface Admission {
    * The reason for closing the existing connection to this peer, or null if there is no such
    * connection.
    */
-  readonly replaces: LeaveReason | null;
+  readonly replaces: CloseReason | null;
   /** The data plane cipher, which both ends select identically. */
   readonly cipher: DataCipher;
 }
@@ -90,7 +90,7 @@ export type AdmissionDecision =
    * A refusal. `closes` is the ID of an existing connection to the same peer that must also be
    * closed.
    */
-  | { readonly type: 'refuse'; readonly reason: LeaveReason; readonly closes: number | null };
+  | { readonly type: 'refuse'; readonly reason: CloseReason; readonly closes: number | null };
 
 export function decideAdmission(request: AdmissionRequest, view: AdmissionView): AdmissionDecision {
   const refused =
@@ -98,51 +98,52 @@ export function decideAdmission(request: AdmissionRequest, view: AdmissionView):
   if (refused !== null) return { type: 'refuse', reason: refused, closes: null };
   const cipher = request.inTheClear ? 'none' : commonCipher(view.ciphers, request.ciphers);
   if (cipher === null) {
-    const text = noCommonCipherText(view.ciphers, request.ciphers);
-    return { type: 'refuse', reason: leaveLater('no-common-cipher', text), closes: null };
+    const text = noCommonCipherMessage(view.ciphers, request.ciphers);
+    return { type: 'refuse', reason: localCloseReason('no-common-cipher', text), closes: null };
   }
 
   const { existing } = view;
   if (existing?.isLost === false && request.connectionUid >= existing.connectionUid) {
     // With equal UIDs the ends cannot agree on a connection to keep, so both are closed.
     const closes = request.connectionUid === existing.connectionUid ? existing.connId : null;
-    return { type: 'refuse', reason: duplicateOf(request), closes };
+    return { type: 'refuse', reason: duplicateConnectionReason(request), closes };
   }
   // An older connection to the same peer will be replaced, so it does not count.
   const remaining = view.connectionCount - (existing === null ? 0 : 1);
   if (view.connLimit > 0 && remaining >= view.connLimit && !view.needsLink) {
     const text = `connection limit reached (${view.connLimit}); traffic to this peer is relayed`;
-    return { type: 'refuse', reason: leaveLater('connection-limit', text), closes: null };
+    return { type: 'refuse', reason: localCloseReason('connection-limit', text), closes: null };
   }
-  const replaces = existing === null ? null : existing.isLost ? LOST : duplicateOf(request);
+  const replaces =
+    existing === null ? null : existing.isLost ? LOST : duplicateConnectionReason(request);
   return { type: 'admit', replaces, cipher };
 }
 
-const LOST = leaveLater('lost-by-peer', 'the peer lost this connection and reconnected');
+const LOST = localCloseReason('lost-by-peer', 'the peer lost this connection and reconnected');
 
 /** Returns the close reason for a duplicate connection. */
-export function duplicateOf(peer: { name: PeerName; nickname: string }): LeaveReason {
-  return leaveLater(
+export function duplicateConnectionReason(peer: { name: PeerName; nickname: string }): CloseReason {
+  return localCloseReason(
     'duplicate-connection',
     `more than one connection to ${describe(peer)}; keeping the one with the lower ID`,
   );
 }
 
-function refuseIdentity(request: AdmissionRequest, view: AdmissionView): LeaveReason | null {
+function refuseIdentity(request: AdmissionRequest, view: AdmissionView): CloseReason | null {
   const { self } = view;
   const isOwnName = request.name === self.name;
   if (!isOwnName && !view.known && !request.mayBeUnknown) {
-    return leaveLater(
+    return localCloseReason(
       'unknown-remote-name',
       `Found unknown remote name: ${formatPeerName(request.name)} at ${request.remoteAddr}`,
     );
   }
   if (isOwnName && request.uid !== self.uid) {
-    return nameTaken(request, `this host (${self.nickname}, ${request.localAddr})`);
+    return nameCollisionReason(request, `this host (${self.nickname}, ${request.localAddr})`);
   }
-  if (isOwnName) return leaveLater(CONNECTED_TO_SELF, 'cannot connect to ourself');
+  if (isOwnName) return localCloseReason(CONNECTED_TO_SELF, 'cannot connect to ourself');
   if (view.topologyFull) {
-    return leaveLater('too-many-peers', 'the mesh has reached its maximum number of peers');
+    return localCloseReason('too-many-peers', 'the mesh has reached its maximum number of peers');
   }
   return null;
 }
@@ -152,34 +153,34 @@ function refuseIdentity(request: AdmissionRequest, view: AdmissionView): LeaveRe
  * automatically by taking a new name, but a legacy peer does not.
  * @param holder A description of the other host with the same name.
  */
-export function nameTaken(
+export function nameCollisionReason(
   peer: Pick<AdmissionRequest, 'name' | 'nickname' | 'remoteAddr' | 'seniorityMs'>,
   holder: string,
-): LeaveReason {
+): CloseReason {
   const fault =
     `${excerpt(peer.nickname)} (${peer.remoteAddr}) has the same peer name as ${holder}, ` +
     formatPeerName(peer.name);
   return peer.seniorityMs === null
-    ? leaveLater('name-collision', `${fault}; start it with another --name`)
-    : leaveLater('name-taken', `${fault}; one of the two will take another name`);
+    ? localCloseReason('name-collision', `${fault}; start it with another --name`)
+    : localCloseReason('name-taken', `${fault}; one of the two will take another name`);
 }
 
 /**
  * Refuses legacy peers over IPv6. Weave Net 2 accepts IPv6 connections, but its data path only
  * supports IPv4.
  */
-function refuseLegacyOverIpv6(request: AdmissionRequest): LeaveReason | null {
-  const ip = ipOf(request.remoteAddr);
+function refuseLegacyOverIpv6(request: AdmissionRequest): CloseReason | null {
+  const ip = endpointIp(request.remoteAddr);
   if (request.seniorityMs !== null || ip === null || !isIpv6(ip)) return null;
   const text = `${describe(request)} runs Weave Net 2, which requires an IPv4 underlay`;
-  return leaveLater(ORIGINAL_OVER_IPV6, text);
+  return localCloseReason(LEGACY_PEER_OVER_IPV6, text);
 }
 
-function refuseOverlays(request: AdmissionRequest, view: AdmissionView): LeaveReason | null {
+function refuseOverlays(request: AdmissionRequest, view: AdmissionView): CloseReason | null {
   const theirs = request.overlays ?? [OLD_STYLE_OVERLAY];
   if (theirs.some((name) => view.overlays.includes(name))) return null;
   const shown = excerpt(theirs.join(' '));
-  return leaveLater(
+  return localCloseReason(
     'no-common-overlay',
     `no overlays in common with peer (theirs: ${shown}; ours: ${view.overlays.join(' ')})`,
   );

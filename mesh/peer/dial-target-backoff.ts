@@ -2,25 +2,25 @@
 import type { PeerName } from '../../core/peer-name.js';
 
 /** Backoff before the second attempt, before jitter is applied. */
-export const FIRST_INTERVAL_MS = 2_000;
+export const INITIAL_BACKOFF_MS = 2_000;
 const INTERVAL_FACTOR = 1.5;
 /** Maximum backoff for hosts that respond but refuse the session. */
-export const MAX_INTERVAL_MS = 6 * 60_000;
+export const MAX_DIAL_BACKOFF_MS = 6 * 60_000;
 
 /** Minimum backoff for an address that turned out to be this host. */
-export const SELF_INTERVAL_MS = 30_000;
+export const SELF_DIAL_BACKOFF_MS = 30_000;
 /**
  * Maximum backoff for unreachable hosts, which is short so that they are found soon after an
  * outage. With many targets the limit is raised, to keep the total at about ten attempts per
  * second.
  */
-export const MAX_SILENT_INTERVAL_MS = 10_000;
-export const MS_PER_TARGET = 100;
+export const MAX_UNREACHABLE_BACKOFF_MS = 10_000;
+export const DIAL_SPACING_MS = 100;
 /**
  * If a session ends more than this long after it was dialled, the backoff is reset and the target
  * is redialled immediately.
  */
-export const RESET_AFTER_MS = 60_000;
+export const BACKOFF_RESET_AFTER_MS = 60_000;
 
 /** Why an attempt or a session failed. */
 export interface DialError {
@@ -46,7 +46,7 @@ export class DialTarget {
    * due.
    */
   tryAtMs: number;
-  intervalMs = FIRST_INTERVAL_MS;
+  intervalMs = INITIAL_BACKOFF_MS;
   lastError: DialError | null = null;
 
   constructor(address: string, tryAtMs: number) {
@@ -62,7 +62,7 @@ export class DialTarget {
   tryNow(nowMs: number): void {
     this.state = 'waiting';
     this.tryAtMs = nowMs;
-    this.intervalMs = FIRST_INTERVAL_MS;
+    this.intervalMs = INITIAL_BACKOFF_MS;
   }
 
   /**
@@ -74,6 +74,6 @@ export class DialTarget {
     this.state = 'waiting';
     this.lastError = { code, text };
     this.tryAtMs = nowMs + this.intervalMs * (0.5 + jitter);
-    this.intervalMs = Math.min(this.intervalMs * INTERVAL_FACTOR, MAX_INTERVAL_MS);
+    this.intervalMs = Math.min(this.intervalMs * INTERVAL_FACTOR, MAX_DIAL_BACKOFF_MS);
   }
 }

@@ -15,28 +15,28 @@
  *         suspended (configured peers, or any     <-- ended ----+ (through waiting)
  *         target at the connection limit), or dropped
  */
-import { earliest, type Timeout } from '../../core/clock.js';
-import { ipOf } from '../../core/ip.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
+import { endpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import { targetKey } from '../../core/target-address.js';
-import type { Standing } from '../book/standing.js';
-import type { Choice } from '../topology/chosen-links.js';
+import type { PeerState } from '../records/peer-state.js';
+import type { LinkSelection } from '../topology/chosen-links.js';
 import { listeningAddresses } from '../topology/link-address.js';
 import type { PeerLink } from '../topology/peer-entry.js';
+import { CONNECTED_TO_SELF, LEGACY_PEER_OVER_IPV6 } from './close-reasons.js';
+import { ConfiguredPeers, type ResolvedTarget } from './configured-peers.js';
 import {
+  BACKOFF_RESET_AFTER_MS,
+  DIAL_SPACING_MS,
   type DialError,
   DialTarget,
-  MAX_INTERVAL_MS,
-  MAX_SILENT_INTERVAL_MS,
-  MS_PER_TARGET,
-  RESET_AFTER_MS,
-  SELF_INTERVAL_MS,
+  MAX_DIAL_BACKOFF_MS,
+  MAX_UNREACHABLE_BACKOFF_MS,
+  SELF_DIAL_BACKOFF_MS,
   type TargetState,
 } from './dial-target-backoff.js';
-import { type ConnectItem, DirectPeers } from './direct-peers.js';
 import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
-import { CONNECTED_TO_SELF, ORIGINAL_OVER_IPV6 } from './leave-reasons.js';
 
 /**
  * With more configured peers than this, the first attempts are spread out over time, because most
@@ -109,12 +109,12 @@ export interface DialView {
   /** Number of connections, inbound and outbound, to compare with the limit. */
   readonly connectionCount: number;
   /** The peers that this router wants connections to. */
-  readonly chosen: Choice;
+  readonly chosen: LinkSelection;
   /** Returns whether a peer is present, or else the reason for its absence. */
-  readonly standingOf: (peer: PeerName) => Standing;
+  readonly peerState: (peer: PeerName) => PeerState;
 }
 
-export interface DialerModules {
+export interface DialerDeps {
   readonly random: Random;
   readonly view: () => DialView;
 }
@@ -159,7 +159,7 @@ export class Dialer {
   readonly #options: DialerOptions;
   readonly #random: Random;
   readonly #view: () => DialView;
-  readonly #directPeers: DirectPeers;
+  readonly #directPeers: ConfiguredPeers;
   readonly #known = new KnownNeighbours();
   /**
    * Targets by address. BOUNDED by the configured peers, MAX_DISCOVERED_TARGETS and the sessions of
@@ -193,11 +193,11 @@ export class Dialer {
     'dial-addresses-refused': 0,
   };
 
-  constructor(options: DialerOptions, modules: DialerModules) {
+  constructor(options: DialerOptions, deps: DialerDeps) {
     this.#options = options;
-    this.#random = modules.random;
-    this.#view = modules.view;
-    this.#directPeers = new DirectPeers(options.ownPort);
+    this.#random = deps.random;
+    this.#view = deps.view;
+    this.#directPeers = new ConfiguredPeers(options.ownPort);
   }
 
   get counters(): Readonly<Record<string, number>> {
@@ -207,14 +207,14 @@ export class Dialer {
   /**
    * Adds configured peers, or replaces the whole list. Existing targets are retried immediately.
    */
-  connect(items: readonly ConnectItem[], replace: boolean, nowMs: number): void {
+  connect(items: readonly ResolvedTarget[], replace: boolean, nowMs: number): void {
     if (replace) {
       this.#directPeers.clear();
       this.#known.clear();
     }
     for (const item of items) this.#directPeers.set(item);
-    const { connections, connectedPeers, standingOf } = this.#view();
-    const connectedIps = new Set([...connections].map(({ remoteAddr }) => ipOf(remoteAddr)));
+    const { connections, connectedPeers, peerState } = this.#view();
+    const connectedIps = new Set([...connections].map(({ remoteAddr }) => endpointIp(remoteAddr)));
     const given = new Set(items.map(({ text }) => text));
     for (const { text, ips, target: key } of this.#directPeers.all()) {
       const target = given.has(text) ? this.#targets.get(key) : undefined;
@@ -222,7 +222,7 @@ export class Dialer {
       target.tryNow(nowMs);
       target.useless.clear();
       const isElsewhere = target.peer !== null && connectedPeers.has(target.peer);
-      const isRemoved = target.peer !== null && standingOf(target.peer) === 'removed';
+      const isRemoved = target.peer !== null && peerState(target.peer) === 'removed';
       // Forget which peer was at this address, because another host may have the address now.
       if ((isElsewhere && !ips.some((ip) => connectedIps.has(ip))) || isRemoved) target.peer = null;
     }
@@ -239,7 +239,7 @@ export class Dialer {
       const named = this.#directPeers.find(text);
       for (const peer of named) this.#directPeers.delete(peer.text);
       // Neighbours that were not configured are identified by their address.
-      const ips = named.length > 0 ? named.flatMap(({ ips }) => ips) : [ipOf(text) ?? text];
+      const ips = named.length > 0 ? named.flatMap(({ ips }) => ips) : [endpointIp(text) ?? text];
       absent.push(...this.#known.forgetAt(ips));
     }
     this.#scan(nowMs);
@@ -300,8 +300,8 @@ export class Dialer {
     if (target !== undefined) {
       target.lastAddress = address;
       this.#counters['dial-failures'] += 1;
-      const spreadMs = this.#targets.size * MS_PER_TARGET;
-      const longestMs = Math.max(MAX_SILENT_INTERVAL_MS, spreadMs);
+      const spreadMs = this.#targets.size * DIAL_SPACING_MS;
+      const longestMs = Math.max(MAX_UNREACHABLE_BACKOFF_MS, spreadMs);
       target.retryLater(reason, this.#random.float(), nowMs, longestMs);
     }
     // The topology and connections are unchanged, so only rescan if a former neighbour has expired.
@@ -337,19 +337,19 @@ export class Dialer {
       target.peer = peer ?? target.peer;
       target.lastAddress = address;
       const isUseless =
-        target.state === 'attempting' && (peer === null || reason.code === ORIGINAL_OVER_IPV6);
+        target.state === 'attempting' && (peer === null || reason.code === LEGACY_PEER_OVER_IPV6);
       if (isUseless) target.useless.add(address);
       // Keep retrying slowly, because an on-path attacker may have reflected the connection.
       if (reason.code === CONNECTED_TO_SELF) {
-        target.intervalMs = Math.max(target.intervalMs, SELF_INTERVAL_MS);
+        target.intervalMs = Math.max(target.intervalMs, SELF_DIAL_BACKOFF_MS);
       }
       if (isUseless && this.#usableAddresses(key, target).length > 0) {
         target.tryNow(nowMs);
-      } else if (nowMs > target.tryAtMs + RESET_AFTER_MS) {
+      } else if (nowMs > target.tryAtMs + BACKOFF_RESET_AFTER_MS) {
         target.lastError = { code: reason.code, text: reason.text };
         target.tryNow(nowMs);
       } else {
-        target.retryLater(reason, this.#random.float(), nowMs, MAX_INTERVAL_MS);
+        target.retryLater(reason, this.#random.float(), nowMs, MAX_DIAL_BACKOFF_MS);
       }
       const { chosen, connectedPeers } = this.#view();
       const isNeeded =
@@ -369,7 +369,7 @@ export class Dialer {
   nextTimeout(): Timeout | null {
     const redial = this.#wakeAtMs === null ? null : { atMs: this.#wakeAtMs, reason: 'redial' };
     if (this.#scanAtMs === Number.POSITIVE_INFINITY) return redial;
-    return earliest(redial, { atMs: this.#scanAtMs, reason: 'look for targets' });
+    return earliestTimeout(redial, { atMs: this.#scanAtMs, reason: 'look for targets' });
   }
 
   pollAction(): DialAction | null {
@@ -395,12 +395,12 @@ export class Dialer {
   }
 
   /** Returns the configured peers as the user entered them, for persistence. */
-  directTexts(): string[] {
+  configuredTargets(): string[] {
     return this.#directPeers.texts;
   }
 
   /** Returns the number of configured peers, excluding any that turned out to be this host. */
-  foreignDirectCount(): number {
+  remoteTargetCount(): number {
     const isSelf = (key: string): boolean =>
       this.#targets.get(key)?.lastError?.code === CONNECTED_TO_SELF;
     return [...this.#directPeers.targets().keys()].filter((key) => !isSelf(key)).length;
@@ -495,17 +495,17 @@ export class Dialer {
 
   #forgetLeft(present: ReadonlySet<PeerName>, view: DialView, nowMs: number): void {
     const isAlone = view.connectionCount === 0;
-    for (const { name, address } of this.#known.review(present, isAlone, view.standingOf, nowMs)) {
+    for (const { name, address } of this.#known.review(present, isAlone, view.peerState, nowMs)) {
       const target = this.#targets.get(this.#directPeers.targetOf(address));
       if (target !== undefined) target.peer = name;
     }
   }
 
   /** Drops configured peers that have been removed from the network with `weave rmpeer`. */
-  #dropRemoved(present: ReadonlySet<PeerName>, { standingOf }: DialView): void {
+  #dropRemoved(present: ReadonlySet<PeerName>, { peerState }: DialView): void {
     for (const { text, target } of this.#directPeers.all()) {
       const peer = this.#peerAt(target);
-      if (peer === null || present.has(peer) || standingOf(peer) !== 'removed') continue;
+      if (peer === null || present.has(peer) || peerState(peer) !== 'removed') continue;
       this.#directPeers.delete(text);
     }
   }
@@ -519,7 +519,7 @@ export class Dialer {
     const inboundIps = new Set<string | null>();
     for (const { remoteAddr, outbound } of view.connections) {
       connected.add(this.#directPeers.targetOf(remoteAddr));
-      if (!outbound) inboundIps.add(ipOf(remoteAddr));
+      if (!outbound) inboundIps.add(endpointIp(remoteAddr));
     }
     const wanted = new Map<string, number>();
     const { chosen } = view;
@@ -530,7 +530,7 @@ export class Dialer {
     this.#isFull = isFull;
     const directPeers = this.#directPeers.all();
     const count = directPeers.length;
-    const spreadMs = count > MANY_DIRECT_PEERS ? count * MS_PER_TARGET : 0;
+    const spreadMs = count > MANY_DIRECT_PEERS ? count * DIAL_SPACING_MS : 0;
     for (const { target: address, ips, port } of directPeers) {
       // The mesh may know the peer by another address.
       const peer = this.#peerAt(address);

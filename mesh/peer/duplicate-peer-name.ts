@@ -38,9 +38,9 @@ import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../core/crypto/hos
 import { DecodeError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { TokenBucket } from '../../core/rate-limit.js';
-import { clip } from '../../core/text.js';
+import { truncateText } from '../../core/text.js';
 import { SurrogateChannel, type SurrogateData } from '../gossip/surrogate-channel.js';
-import type { AnyChannel, GossipSender } from '../gossip-channel.js';
+import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
 import { MAX_NICKNAME_LENGTH } from '../topology/topology-codec.js';
 
 /** Feature map key for the router's seniority, which is based on its uptime in milliseconds. */
@@ -49,7 +49,7 @@ const NAMES_CHANNEL = 'peer-names';
 const PROOF_LABEL = 'weave-net 3 name';
 const NO_PROOF = new Uint8Array(SIGNATURE_BYTES);
 /** How long to wait for the name's owner to reply, allowing for a busy host and a slow network. */
-export const PATIENCE_MS = 2_000;
+export const NAME_QUERY_TIMEOUT_MS = 2_000;
 /**
  * How long a terminated router's UID is remembered, since it may linger in its neighbours'
  * topology.
@@ -82,7 +82,7 @@ const ALONE_MS = 5_000;
 const QUIET_MS = 120_000;
 
 /** A running router's claim to a peer name. */
-export interface Claim {
+export interface PeerNameClaim {
   readonly name: PeerName;
   readonly uid: bigint;
   /** The router's seniority, or null for a legacy peer. */
@@ -90,7 +90,7 @@ export interface Claim {
 }
 
 /** What is known about the other host that uses our peer name. */
-export interface NameHolder {
+export interface PeerNameOwner {
   readonly nickname: string;
   /** The host's `ip:port`, or an empty string if unknown. */
   readonly address: string;
@@ -101,7 +101,7 @@ export interface NameHolder {
  */
 const KINDS = ['question', 'kept', 'released'] as const;
 
-export interface NameMessage extends Claim {
+export interface PeerNameMessage extends PeerNameClaim {
   readonly kind: (typeof KINDS)[number];
   /** The UID of the host that the message is addressed to, or 0 in a query. */
   readonly about: bigint;
@@ -114,11 +114,11 @@ export interface NameMessage extends Claim {
  * Encodes a message as `kind u8 ‖ name u48 ‖ uid u64 ‖ seniority u64 ‖ about u64 ‖ proof 64 ‖
  * nickname`.
  */
-export function encodeNameMessage(message: NameMessage): Uint8Array {
+export function encodeNameMessage(message: PeerNameMessage): Uint8Array {
   return concatBytes(encodeClaim(message), message.proof, utf8(message.nickname));
 }
 
-type SignedClaim = Omit<NameMessage, 'proof' | 'nickname'>;
+type SignedClaim = Omit<PeerNameMessage, 'proof' | 'nickname'>;
 
 function encodeClaim({ kind, name, uid, seniorityMs, about }: SignedClaim): Uint8Array {
   const writer = new ByteWriter(31).u8(KINDS.indexOf(kind)).u48be(name).u64be(uid);
@@ -132,7 +132,7 @@ function encodeClaim({ kind, name, uid, seniorityMs, about }: SignedClaim): Uint
  * Decodes a message on the `peer-names` channel.
  * @throws {DecodeError} If the message is malformed.
  */
-export function decodeNameMessage(payload: Uint8Array): NameMessage {
+export function decodeNameMessage(payload: Uint8Array): PeerNameMessage {
   const reader = new ByteReader(payload);
   const code = reader.u8();
   const kind = KINDS[code];
@@ -144,7 +144,7 @@ export function decodeNameMessage(payload: Uint8Array): NameMessage {
   const seniorityMs = Number(reader.u64be());
   const about = reader.u64be();
   const proof = reader.bytes(SIGNATURE_BYTES).slice();
-  const nickname = clip(fromUtf8(reader.rest()), MAX_NICKNAME_LENGTH);
+  const nickname = truncateText(fromUtf8(reader.rest()), MAX_NICKNAME_LENGTH);
   return { kind, name, uid, seniorityMs, about, proof, nickname };
 }
 
@@ -153,7 +153,7 @@ export function decodeNameMessage(payload: Uint8Array): NameMessage {
  * @param address The address of the name's owner, or an empty string if unknown.
  * @param answer The owner's reply, unmodified.
  */
-export function encodeRefusal(address: string, answer: Uint8Array): Uint8Array {
+export function encodeNameRefusal(address: string, answer: Uint8Array): Uint8Array {
   const bytes = utf8(address).subarray(0, 255);
   return concatBytes(Uint8Array.of(bytes.length), bytes, answer);
 }
@@ -165,7 +165,7 @@ export const parseSeniority = (feature: string | undefined): number | null =>
   feature !== undefined && /^\d{1,15}$/.test(feature) ? Number(feature) : null;
 
 /** Returns true if the host with claim `own` must give up the name to `other`. */
-function yieldsTo(own: Claim, other: Claim): boolean {
+function yieldsTo(own: PeerNameClaim, other: PeerNameClaim): boolean {
   const ours = own.seniorityMs ?? LEGACY_SENIORITY_MS;
   const theirs = other.seniorityMs ?? LEGACY_SENIORITY_MS;
   return Math.abs(ours - theirs) > TIE_MS ? ours < theirs : own.uid > other.uid;
@@ -176,7 +176,7 @@ export interface NameClaimsOptions {
   readonly nickname: string;
 }
 
-export interface NameClaimsModules {
+export interface NameClaimsDeps {
   /** The key for signing claims, or null if there is no password and claims are unsigned. */
   readonly hostKey: HostKey | null;
   readonly uid: () => bigint;
@@ -187,22 +187,22 @@ export interface NameClaimsModules {
   /** Whether this host has no established connections. */
   readonly isAlone: () => boolean;
   /** Whether all neighbours are legacy peers, which do not check for name collisions. */
-  readonly knowsOnlyOriginals: () => boolean;
+  readonly hasOnlyLegacyNeighbours: () => boolean;
   /**
    * Called when the name's owner replies about a newcomer. `kept` is the reply, or null if the
    * newcomer may be admitted.
    */
   readonly onAnswer: (uid: bigint, kept: Uint8Array | null) => void;
   /** Called when this host must give up its name to another host. */
-  readonly onLost: (holder: NameHolder) => void;
+  readonly onLost: (holder: PeerNameOwner) => void;
 }
 
-export class NameClaims implements AnyChannel {
+export class NameClaims implements PartialGossipChannel {
   readonly name = NAMES_CHANNEL;
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender | null = null;
   readonly #options: NameClaimsOptions;
-  readonly #modules: NameClaimsModules;
+  readonly #deps: NameClaimsDeps;
   /** Deduplicates relayed messages, so that queries do not loop. */
   readonly #relay = new SurrogateChannel(NAMES_CHANNEL);
   /**
@@ -228,9 +228,9 @@ export class NameClaims implements AnyChannel {
   /** The period during which another host has been publishing topology entries under our name. */
   readonly #rival = { sinceMs: 0, lastMs: Number.NEGATIVE_INFINITY };
 
-  constructor(options: NameClaimsOptions, modules: NameClaimsModules) {
+  constructor(options: NameClaimsOptions, deps: NameClaimsDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   /**
@@ -247,10 +247,10 @@ export class NameClaims implements AnyChannel {
     this.#refusedMs = null;
   }
 
-  own(nowMs: number): Claim & { readonly seniorityMs: number } {
+  own(nowMs: number): PeerNameClaim & { readonly seniorityMs: number } {
     const seniorityMs =
       Math.floor(nowMs - this.#startedMs) + (this.#isMember ? MEMBER_BONUS_MS : 0);
-    return { name: this.#options.name, uid: this.#modules.uid(), seniorityMs };
+    return { name: this.#options.name, uid: this.#deps.uid(), seniorityMs };
   }
 
   /** Returns the feature map entry that announces this router's seniority. */
@@ -259,7 +259,7 @@ export class NameClaims implements AnyChannel {
   }
 
   /** Records that the router with this UID has terminated. */
-  noteGone(uid: bigint, nowMs: number): void {
+  handleEnded(uid: bigint, nowMs: number): void {
     remember(this.#gone, uid, nowMs);
   }
 
@@ -271,7 +271,7 @@ export class NameClaims implements AnyChannel {
    * Asks the current owner of a name whether a newcomer may use it. Returns false if the owner is
    * unreachable.
    */
-  ask(newcomer: Claim & Pick<NameHolder, 'nickname'>, nowMs: number): boolean {
+  queryOwner(newcomer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'>, nowMs: number): boolean {
     const { uid } = newcomer;
     if (this.#pendingQueries.has(uid)) return true;
     const question = encodeNameMessage({
@@ -281,7 +281,7 @@ export class NameClaims implements AnyChannel {
       proof: NO_PROOF,
     });
     if (this.sender?.unicast(newcomer.name, question) !== true) return false;
-    this.#pendingQueries.set(uid, nowMs + PATIENCE_MS);
+    this.#pendingQueries.set(uid, nowMs + NAME_QUERY_TIMEOUT_MS);
     return true;
   }
 
@@ -310,7 +310,7 @@ export class NameClaims implements AnyChannel {
    */
   isInDoubt(hasLegacyPeers: boolean, nowMs: number): boolean {
     const isStart = this.#askedMs - this.#startedMs < GONE_MEMORY_MS;
-    return nowMs - this.#askedMs < PATIENCE_MS && (hasLegacyPeers || !isStart);
+    return nowMs - this.#askedMs < NAME_QUERY_TIMEOUT_MS && (hasLegacyPeers || !isStart);
   }
 
   /**
@@ -323,13 +323,13 @@ export class NameClaims implements AnyChannel {
     if (nowMs - this.#rival.lastMs > QUIET_MS) this.#rival.sinceMs = nowMs;
     this.#rival.lastMs = nowMs;
     // A v3 neighbour would have queried us before admitting a rival, so the entry may be forged.
-    if (!this.#modules.knowsOnlyOriginals()) return;
+    if (!this.#deps.hasOnlyLegacyNeighbours()) return;
     // The rival has not replied. It is either a legacy peer, or it alternates with us at the same
     // neighbour.
     const isYoung = nowMs - this.#startedMs < LEGACY_SENIORITY_MS;
-    const timeoutMs = this.#modules.uid() > uid ? SILENT_MS : 3 * SILENT_MS;
+    const timeoutMs = this.#deps.uid() > uid ? SILENT_MS : 3 * SILENT_MS;
     if (isYoung && nowMs - this.#rival.sinceMs >= timeoutMs) {
-      this.#modules.onLost({ nickname, address: '' });
+      this.#deps.onLost({ nickname, address: '' });
     }
   }
 
@@ -367,7 +367,7 @@ export class NameClaims implements AnyChannel {
         this.#spread(this.#signedMessage('kept', message.uid, nowMs), nowMs);
       } else if (this.#hasOurKey(message)) this.#queryOwnName(nowMs);
     } else if (message.kind === 'kept' && this.#mustYield(message, nowMs)) {
-      this.#modules.onLost({ nickname: message.nickname, address: '' });
+      this.#deps.onLost({ nickname: message.nickname, address: '' });
     }
     return relayed;
   }
@@ -376,11 +376,11 @@ export class NameClaims implements AnyChannel {
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const message = decodeNameMessage(payload);
     if (message.kind !== 'question') {
-      const key = this.#modules.keyOf(message.name);
+      const key = this.#deps.keyOf(message.name);
       if (!this.#pendingQueries.has(message.about) || (key !== null && !isFrom(key, message)))
         return;
       this.#pendingQueries.delete(message.about);
-      this.#modules.onAnswer(message.about, message.kind === 'released' ? null : payload);
+      this.#deps.onAnswer(message.about, message.kind === 'released' ? null : payload);
       return;
     }
     if (message.name !== this.#options.name) return;
@@ -388,11 +388,11 @@ export class NameClaims implements AnyChannel {
     const isSame = message.uid === own.uid;
     if (!isSame && !this.#claims.tryTake(nowMs)) return;
     // With a password, never yield here: this host is in the network, and the newcomer is not.
-    const hasKey = this.#modules.hostKey !== null;
+    const hasKey = this.#deps.hostKey !== null;
     const isLost = !isSame && !hasKey && !this.#keeps(own, message, nowMs);
     const kind = isSame || isLost ? 'released' : 'kept';
     this.sender?.unicast(source, encodeNameMessage(this.#signedMessage(kind, message.uid, nowMs)));
-    if (isLost) this.#modules.onLost({ nickname: message.nickname, address: '' });
+    if (isLost) this.#deps.onLost({ nickname: message.nickname, address: '' });
   }
 
   /**
@@ -401,18 +401,18 @@ export class NameClaims implements AnyChannel {
    * @param session.ownSeniorityMs The seniority that we announced, or null if we acted as a legacy
    *   peer.
    */
-  handleNamesake(
-    peer: Claim & Pick<NameHolder, 'nickname'> & { readonly hostKey: Uint8Array | null },
+  handleSameNamePeer(
+    peer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'> & { readonly hostKey: Uint8Array | null },
     session: { readonly ownSeniorityMs: number | null; readonly remoteAddr: string },
     nowMs: number,
   ): void {
     const { name, nickname } = peer;
-    const { hostKey, uid } = this.#modules;
+    const { hostKey, uid } = this.#deps;
     const own = { name, uid: uid(), seniorityMs: session.ownSeniorityMs };
     const isClone = hostKey === null || equalBytes(peer.hostKey ?? NO_PROOF, hostKey.publicKey);
     if (this.#isSettled && isClone) return;
     if (this.#keeps(own, peer, nowMs) || !(isClone || this.#mayGiveUp(nowMs))) return;
-    this.#modules.onLost({ nickname, address: session.remoteAddr });
+    this.#deps.onLost({ nickname, address: session.remoteAddr });
   }
 
   /**
@@ -427,12 +427,12 @@ export class NameClaims implements AnyChannel {
     // host.
     const isClone = this.#isSettled && this.#isFromClone(message);
     if (isClone || !this.#mustYield(message, nowMs)) return;
-    this.#modules.onLost({ nickname: message.nickname, address });
+    this.#deps.onLost({ nickname: message.nickname, address });
   }
 
   /** Returns the refusal to send to a host that connects with our own name. */
   refusalFor(uid: bigint, nowMs: number): Uint8Array {
-    return encodeRefusal('', encodeNameMessage(this.#signedMessage('kept', uid, nowMs)));
+    return encodeNameRefusal('', encodeNameMessage(this.#signedMessage('kept', uid, nowMs)));
   }
 
   /**
@@ -440,11 +440,11 @@ export class NameClaims implements AnyChannel {
    * it.
    */
   get #isSettled(): boolean {
-    return this.#modules.hostKey !== null && !this.#modules.isAlone();
+    return this.#deps.hostKey !== null && !this.#deps.isAlone();
   }
 
   /** Decides whether this host keeps the name, and remembers a positive decision for VERDICT_MS. */
-  #keeps(own: Claim, other: Claim, nowMs: number): boolean {
+  #keeps(own: PeerNameClaim, other: PeerNameClaim, nowMs: number): boolean {
     if (isFresh(this.#keptAgainst, other.uid, nowMs, VERDICT_MS)) return true;
     if (yieldsTo(own, other)) return false;
     remember(this.#keptAgainst, other.uid, nowMs);
@@ -452,8 +452,8 @@ export class NameClaims implements AnyChannel {
   }
 
   /** Returns true if this host must give up its name after receiving a `kept` message. */
-  #mustYield(message: NameMessage, nowMs: number): boolean {
-    if (message.about !== this.#modules.uid() || this.#winsTie(message.uid, nowMs)) return false;
+  #mustYield(message: PeerNameMessage, nowMs: number): boolean {
+    if (message.about !== this.#deps.uid() || this.#winsTie(message.uid, nowMs)) return false;
     return this.#isFromClone(message) || this.#mayGiveUp(nowMs);
   }
 
@@ -463,12 +463,12 @@ export class NameClaims implements AnyChannel {
    */
   #mayGiveUp(nowMs: number): boolean {
     const isYoung = nowMs - this.#startedMs < LEGACY_SENIORITY_MS;
-    return this.#isIsolated(nowMs) || (isYoung && this.#modules.isNew());
+    return this.#isIsolated(nowMs) || (isYoung && this.#deps.isNew());
   }
 
   /** Records a refusal, and returns true if this host has been isolated for at least ALONE_MS. */
   #isIsolated(nowMs: number): boolean {
-    if (!this.#modules.isAlone()) this.#refusedMs = null;
+    if (!this.#deps.isAlone()) this.#refusedMs = null;
     else this.#refusedMs ??= nowMs;
     return this.#refusedMs !== null && nowMs - this.#refusedMs >= ALONE_MS;
   }
@@ -477,35 +477,35 @@ export class NameClaims implements AnyChannel {
    * Returns true if the message is signed with our key and addressed to this run, which rules out
    * replays.
    */
-  #isFromClone(message: NameMessage): boolean {
-    const isToUs = this.#modules.hostKey === null || message.about === this.#modules.uid();
+  #isFromClone(message: PeerNameMessage): boolean {
+    const isToUs = this.#deps.hostKey === null || message.about === this.#deps.uid();
     return isToUs && this.#hasOurKey(message);
   }
 
-  #hasOurKey(message: NameMessage): boolean {
-    const { hostKey } = this.#modules;
+  #hasOurKey(message: PeerNameMessage): boolean {
+    const { hostKey } = this.#deps;
     return hostKey === null || isFrom(hostKey.publicKey, message);
   }
 
   /** Breaks the tie when both hosts have decided to keep the name. The lower UID wins. */
   #winsTie(other: bigint, nowMs: number): boolean {
-    return isFresh(this.#keptAgainst, other, nowMs, VERDICT_MS) && this.#modules.uid() < other;
+    return isFresh(this.#keptAgainst, other, nowMs, VERDICT_MS) && this.#deps.uid() < other;
   }
 
-  #signedMessage(kind: NameMessage['kind'], about: bigint, nowMs: number): NameMessage {
+  #signedMessage(kind: PeerNameMessage['kind'], about: bigint, nowMs: number): PeerNameMessage {
     const claim = { ...this.own(nowMs), kind, about };
-    const proof = this.#modules.hostKey?.sign(PROOF_LABEL, encodeClaim(claim)) ?? NO_PROOF;
+    const proof = this.#deps.hostKey?.sign(PROOF_LABEL, encodeClaim(claim)) ?? NO_PROOF;
     return { ...claim, proof, nickname: this.#options.nickname };
   }
 
-  #spread(message: NameMessage, nowMs: number): void {
+  #spread(message: PeerNameMessage, nowMs: number): void {
     // Record the message as seen, so that it is not relayed again when it comes back.
     const data = this.#relay.onGossip(encodeNameMessage(message), message.name, nowMs);
     if (data !== null) this.sender?.neighbours(data);
   }
 }
 
-const isFrom = (key: Uint8Array, message: NameMessage): boolean =>
+const isFrom = (key: Uint8Array, message: PeerNameMessage): boolean =>
   isSignedBy(key, message.proof, PROOF_LABEL, encodeClaim(message));
 
 function remember(times: Map<bigint, number>, uid: bigint, nowMs: number): void {

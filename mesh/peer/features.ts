@@ -210,7 +210,7 @@ const parseAddresses = (text = ''): readonly Endpoint[] =>
  * Compares both ends' address ranges. Returns a description of the mismatch, or null if they are
  * compatible.
  */
-export function rangeFault(
+export function describeRangeMismatch(
   ours: Readonly<Record<string, string>>,
   theirs: FeatureMap,
 ): string | null {

@@ -12,14 +12,14 @@ import { ProtocolError } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
 import type { InputBuffer } from './input-buffer.js';
 import type {
-  Exchange,
-  ExchangeModules,
   HandshakeOptions,
   HandshakeResult,
+  KeyExchange,
+  KeyExchangeDeps,
   ProtocolVersion,
 } from './key-exchange.js';
-import { OurExchange } from './key-exchange-ours.js';
-import { OriginalExchange } from './legacy/key-exchange.js';
+import { V3KeyExchange } from './key-exchange-v3.js';
+import { LegacyKeyExchange } from './legacy/key-exchange.js';
 
 /** The protocol versions that we offer. */
 export interface VersionRange {
@@ -35,28 +35,28 @@ const HEADER_BYTES = IDENTIFIER.length + 2;
  * protocol 3 is excluded. If `maxVersion` is below 3, the router behaves exactly like Weave Net 2.
  */
 export function versionRange(
-  options: Pick<HandshakeOptions, 'doorkeeper' | 'minVersion' | 'maxVersion'>,
+  options: Pick<HandshakeOptions, 'credentials' | 'minVersion' | 'maxVersion'>,
 ): VersionRange {
-  const { doorkeeper, minVersion, maxVersion } = options;
+  const { credentials, minVersion, maxVersion } = options;
   if (maxVersion < 3) return { min: minVersion, max: maxVersion };
-  if (doorkeeper === null) return { min: minVersion === 1 ? 1 : 2, max: 2 };
+  if (credentials === null) return { min: minVersion === 1 ? 1 : 2, max: 2 };
   return { min: minVersion === 1 ? 2 : minVersion, max: maxVersion };
 }
 
 /** One connection's handshake. An instance cannot be used after it has thrown an error. */
 export class Handshake {
   readonly #options: HandshakeOptions;
-  readonly #modules: ExchangeModules;
+  readonly #deps: KeyExchangeDeps;
   readonly #range: VersionRange;
   readonly #connectionId: bigint;
   /** Pending writes. BOUNDED by the handshake, which has at most four. */
   readonly #writes: Uint8Array[] = [];
   #version: ProtocolVersion | null = null;
-  #exchange: Exchange | null = null;
+  #exchange: KeyExchange | null = null;
 
   constructor(options: HandshakeOptions, { random }: { readonly random: Random }) {
     this.#options = options;
-    this.#modules = { random, write: (bytes) => void this.#writes.push(bytes) };
+    this.#deps = { random, write: (bytes) => void this.#writes.push(bytes) };
     this.#range = versionRange(options);
     this.#connectionId = random.uint64();
   }
@@ -109,20 +109,20 @@ export class Handshake {
   }
 
   /** Creates the key exchange for the version negotiated from the peer's header. */
-  #choose(theirs: Uint8Array): Exchange {
+  #choose(theirs: Uint8Array): KeyExchange {
     const version = this.#agreeOnVersion(theirs);
     this.#version = version;
-    const { doorkeeper } = this.#options;
+    const { credentials } = this.#options;
     const options = { ...this.#options, connectionId: this.#connectionId };
-    if (version === 3 && doorkeeper !== null) {
+    if (version === 3 && credentials !== null) {
       const headers = { own: this.#ownHeader, theirs };
-      return new OurExchange({ ...options, doorkeeper }, headers, this.#modules);
+      return new V3KeyExchange({ ...options, credentials }, headers, this.#deps);
     }
-    const password = doorkeeper?.passwordForOriginals() ?? null;
+    const password = credentials?.passwordForOriginals() ?? null;
     const waitsForProof = this.#range.max === 3;
-    return new OriginalExchange(
+    return new LegacyKeyExchange(
       { ...options, version: version === 1 ? 1 : 2, password, waitsForProof },
-      this.#modules,
+      this.#deps,
     );
   }
 

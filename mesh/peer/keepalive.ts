@@ -5,7 +5,7 @@
  * arriving.
  * Source: docs/reference/wire-protocol.md 3.2, 3.9, 14 C19.
  */
-import { earliest, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
 
 const HEADER_TIMEOUT_MS = 10_000;
 /** Deadline for the rest of the handshake, and later for each message. */
@@ -66,7 +66,7 @@ export class Keepalive {
   }
 
   nextTimeout(): Timeout | null {
-    return earliest(
+    return earliestTimeout(
       wakeUp(this.#readDeadlineMs, 'read deadline'),
       wakeUp(this.#heartbeatAtMs, 'heartbeat'),
     );

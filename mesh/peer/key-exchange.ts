@@ -4,7 +4,7 @@
  */
 import { ProtocolError } from '../../core/errors.js';
 import type { Random } from '../../core/random.js';
-import type { Doorkeeper } from '../members/doorkeeper.js';
+import type { HandshakeCredentials } from '../members/doorkeeper.js';
 import {
   buildFeatures,
   type FeatureMap,
@@ -19,7 +19,7 @@ export type ProtocolVersion = 1 | 2 | 3;
 export interface HandshakeOptions extends Omit<FeatureOptions, 'connectionId' | 'digests'> {
   readonly outbound: boolean;
   /** The handshake credentials, or null if the network has no password. */
-  readonly doorkeeper: Doorkeeper | null;
+  readonly credentials: HandshakeCredentials | null;
   readonly minVersion: ProtocolVersion;
   readonly maxVersion: ProtocolVersion;
   /**
@@ -28,11 +28,11 @@ export interface HandshakeOptions extends Omit<FeatureOptions, 'connectionId' | 
    */
   readonly latestFeatures?: () => Readonly<Record<string, string>>;
   /** Whether this is only a probe that checks if a session would be accepted. */
-  readonly isTrial?: boolean;
+  readonly isProbe?: boolean;
 }
 
 /** The peer's identity and features, and the parameters negotiated in the handshake. */
-export interface Introduction extends Omit<ParsedFeatures, 'connectionId'> {
+export interface PeerHandshakeInfo extends Omit<ParsedFeatures, 'connectionId'> {
   /** The feature map as received, including unknown keys. */
   readonly features: FeatureMap;
   readonly version: ProtocolVersion;
@@ -50,13 +50,13 @@ export interface Introduction extends Omit<ParsedFeatures, 'connectionId'> {
 }
 
 export interface HandshakeResult {
-  readonly introduction: Introduction;
+  readonly introduction: PeerHandshakeInfo;
   /** The codec for all messages after the handshake. */
   readonly codec: MessageCodec;
 }
 
 /** A key exchange in progress. An instance cannot be used after it has thrown an error. */
-export interface Exchange {
+export interface KeyExchange {
   /**
    * Whether we are waiting for the peer to prove the password before sending anything encrypted.
    */
@@ -71,7 +71,7 @@ export interface Exchange {
   dispose(): void;
 }
 
-export interface ExchangeModules {
+export interface KeyExchangeDeps {
   readonly random: Random;
   readonly write: (bytes: Uint8Array) => void;
 }
@@ -107,12 +107,12 @@ export function checkBothEncrypt(weEncrypt: boolean, theyEncrypt: boolean): void
  * Parses the peer's encryption flag.
  * @throws {ProtocolError} With code `encryption-flag` if the value is invalid.
  */
-export function parseFlag(flag: number | undefined): boolean {
+export function parseEncryptionFlag(flag: number | undefined): boolean {
   if (flag === FLAG_PLAIN || flag === FLAG_ENCRYPTED) return flag === FLAG_ENCRYPTED;
   throw new ProtocolError('encryption-flag', `peer sent an invalid encryption flag: ${flag}`);
 }
 
-export function ownFeatures(options: HandshakeOptions, connectionId: bigint): FeatureMap {
+export function localFeatures(options: HandshakeOptions, connectionId: bigint): FeatureMap {
   return buildFeatures({
     ...options,
     digests: options.maxVersion >= 3,

@@ -2,9 +2,9 @@
  * Remembers current and former neighbours and their addresses, also across restarts. This lets a
  * host that has lost all its connections redial its neighbours.
  */
-import { ipOf } from '../../core/ip.js';
+import { endpointIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Standing } from '../book/standing.js';
+import type { PeerState } from '../records/peer-state.js';
 
 /** Maximum number of neighbours remembered. The oldest is evicted first. */
 const MAX_NEIGHBOURS = 256;
@@ -93,7 +93,7 @@ export class KnownNeighbours {
   review(
     present: ReadonlySet<PeerName>,
     isAlone: boolean,
-    standingOf: (peer: PeerName) => Standing,
+    peerState: (peer: PeerName) => PeerState,
     nowMs: number,
   ): KnownPeer[] {
     const left: KnownPeer[] = [];
@@ -103,7 +103,7 @@ export class KnownNeighbours {
       known.isAbsent = !present.has(name);
       if (!known.isAbsent || isAlone) known.absentSinceMs = null;
       else known.absentSinceMs ??= nowMs;
-      const standing = known.isAbsent ? standingOf(name) : 'here';
+      const standing = known.isAbsent ? peerState(name) : 'here';
       const hasLeft = standing === 'left' || standing === 'removed';
       if (hasLeft) left.push({ name, address: known.address });
       const isGone = hasLeft || nowMs - (known.absentSinceMs ?? nowMs) > FORGET_AFTER_MS;
@@ -119,7 +119,7 @@ export class KnownNeighbours {
   forgetAt(ips: readonly string[]): PeerName[] {
     const absent: PeerName[] = [];
     for (const [name, { address, isAbsent }] of this.#all) {
-      if (!ips.some((ip) => ip === ipOf(address))) continue;
+      if (!ips.some((ip) => ip === endpointIp(address))) continue;
       this.#all.delete(name);
       if (isAbsent) absent.push(name);
     }

@@ -45,7 +45,7 @@ export function commonCipher(
 }
 
 /** Returns the error message for peers that have no cipher in common. */
-export function noCommonCipherText(
+export function noCommonCipherMessage(
   ours: readonly Cipher[],
   theirs: readonly string[] | null,
 ): string {

@@ -30,7 +30,7 @@ export const parseConnections = (feature: string | undefined): ReadonlySet<strin
  * @param acceptedMs When the new connection was accepted. The initiator built its list after this
  *   time, so the list includes every live connection that was established earlier.
  */
-export function isLostByCaller(
+export function isLostByInitiator(
   existing: { readonly connectionUid: bigint; readonly establishedMs: number | null },
   connections: ReadonlySet<string> | null,
   acceptedMs: number,

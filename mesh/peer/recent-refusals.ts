@@ -5,9 +5,9 @@
 
 /** Maximum number of source addresses remembered. The oldest is evicted first. */
 export const MAX_REFUSALS = 64;
-export const REFUSAL_MEMORY_MS = 5 * 60_000;
+export const REFUSAL_RETENTION_MS = 5 * 60_000;
 
-export interface Refusal {
+export interface RefusedConnection {
   /** The source `ip:port` of the most recent attempt. */
   readonly address: string;
   readonly code: string;
@@ -16,9 +16,9 @@ export interface Refusal {
 
 export class RecentRefusals {
   /** Refusals by source address or IPv6 /64 prefix, oldest first. BOUNDED by MAX_REFUSALS. */
-  readonly #byCaller = new Map<string, Refusal & { readonly atMs: number }>();
+  readonly #byCaller = new Map<string, RefusedConnection & { readonly atMs: number }>();
 
-  note(caller: string, refusal: Refusal, nowMs: number): void {
+  note(caller: string, refusal: RefusedConnection, nowMs: number): void {
     this.#byCaller.delete(caller);
     this.#byCaller.set(caller, { ...refusal, atMs: nowMs });
     if (this.#byCaller.size > MAX_REFUSALS)
@@ -31,9 +31,9 @@ export class RecentRefusals {
   }
 
   /** Returns the unexpired refusals, oldest first. */
-  list(nowMs: number): Refusal[] {
+  list(nowMs: number): RefusedConnection[] {
     for (const [caller, { atMs }] of this.#byCaller) {
-      if (nowMs - atMs > REFUSAL_MEMORY_MS) this.#byCaller.delete(caller);
+      if (nowMs - atMs > REFUSAL_RETENTION_MS) this.#byCaller.delete(caller);
     }
     return [...this.#byCaller.values()].map(({ address, code, text }) => ({ address, code, text }));
   }

@@ -15,22 +15,27 @@
  */
 import { ByteWriter, concatBytes, utf8 } from '../../core/bytes.js';
 import type { Timeout } from '../../core/clock.js';
-import { KeyPurpose, NoiseHandshake, type NoiseOptions, RENEW } from '../../core/crypto/noise.js';
+import {
+  KeyPurpose,
+  KK_PATTERN,
+  NoiseHandshake,
+  type NoiseOptions,
+} from '../../core/crypto/noise.js';
 import { ProtocolError } from '../../core/errors.js';
-import type { SessionSeals } from './framing.js';
+import type { SessionCiphers } from './framing.js';
 
 /**
  * Interval between rekeys. Idle sessions rekey too, because it is cheap and the next message could
  * carry a new password.
  */
-export const FRESH_KEYS_INTERVAL_MS = 3 * 60_000;
+export const REKEY_INTERVAL_MS = 3 * 60_000;
 /** Minimum interval between rekey requests, which stops a peer from wasting CPU time. */
 const MIN_INTERVAL_MS = 60_000;
 
 const Step = { ask: 0, answer: 1, confirm: 2 } as const;
 const NOTHING: Uint8Array = new Uint8Array(0);
 
-export type KeyAction =
+export type RekeyAction =
   /**
    * The peer will soon encrypt datagrams with this key. Call `handleReady` once they can be
    * decrypted. The key is secret and only valid until the next input, so it must be copied.
@@ -43,18 +48,18 @@ export interface RekeyingOptions extends Omit<NoiseOptions, 'prologue' | 'psks'>
   /** Hash of the session's handshake. */
   readonly binding: Uint8Array;
   /** The cipher state for control messages, which is updated in place. */
-  readonly seals: SessionSeals;
+  readonly seals: SessionCiphers;
 }
 
-export interface RekeyingModules {
+export interface RekeyingDeps {
   /** Encrypts and sends a rekey control message. */
   readonly send: (payload: Uint8Array) => void;
-  readonly onAction: (action: KeyAction) => void;
+  readonly onAction: (action: RekeyAction) => void;
 }
 
 export class Rekeying {
   readonly #options: RekeyingOptions;
-  readonly #modules: RekeyingModules;
+  readonly #deps: RekeyingDeps;
   /** The rekey state. Only the initiator uses `asked`, and only the responder uses `answered`. */
   #state: 'idle' | 'asked' | 'preparing' | 'answered' = 'idle';
   /** The epoch of the newest keys that both ends have. */
@@ -63,18 +68,18 @@ export class Rekeying {
   /** The Noise handshake in progress, or null before the first rekey. */
   #noise: NoiseHandshake | null = null;
   #answer = NOTHING;
-  #next: SessionSeals | null = null;
+  #next: SessionCiphers | null = null;
   /**
    * When the initiator starts the next rekey, or the earliest time at which the responder accepts
    * one.
    */
   #dueAtMs: number;
 
-  constructor(options: RekeyingOptions, modules: RekeyingModules, nowMs: number) {
+  constructor(options: RekeyingOptions, deps: RekeyingDeps, nowMs: number) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     this.#binding = options.binding;
-    this.#dueAtMs = options.initiator ? nowMs + FRESH_KEYS_INTERVAL_MS : nowMs;
+    this.#dueAtMs = options.initiator ? nowMs + REKEY_INTERVAL_MS : nowMs;
   }
 
   nextTimeout(): Timeout | null {
@@ -112,7 +117,7 @@ export class Rekeying {
       seals.opener = this.#prepare(noise).opener;
     } else if (step === Step.confirm && this.#state === 'answered' && message.length === 0) {
       seals.opener.dispose?.();
-      seals.opener = (this.#next as SessionSeals).opener;
+      seals.opener = (this.#next as SessionCiphers).opener;
       this.#finish();
     } else throw rekeyError('unexpected');
   }
@@ -124,9 +129,9 @@ export class Rekeying {
     if (initiator) this.#send(Step.confirm, NOTHING);
     else this.#send(Step.answer, this.#answer);
     seals.sealer.dispose?.();
-    seals.sealer = (this.#next as SessionSeals).sealer;
+    seals.sealer = (this.#next as SessionCiphers).sealer;
     if (initiator) {
-      this.#dueAtMs = nowMs + FRESH_KEYS_INTERVAL_MS;
+      this.#dueAtMs = nowMs + REKEY_INTERVAL_MS;
       this.#finish();
     } else this.#state = 'answered';
   }
@@ -137,25 +142,25 @@ export class Rekeying {
 
   #begin(): NoiseHandshake {
     const prologue = concatBytes(utf8('renew'), this.#binding);
-    this.#noise = new NoiseHandshake(RENEW, { ...this.#options, prologue });
+    this.#noise = new NoiseHandshake(KK_PATTERN, { ...this.#options, prologue });
     return this.#noise;
   }
 
   #send(step: number, message: Uint8Array): void {
     const head = new ByteWriter(5).u8(step).u32be(this.#epoch + 1);
-    this.#modules.send(concatBytes(head.finish(), message));
+    this.#deps.send(concatBytes(head.finish(), message));
   }
 
   /**
    * Passes the new data key to the overlays, and returns the new cipher state for control messages.
    */
-  #prepare(noise: NoiseHandshake): SessionSeals {
+  #prepare(noise: NoiseHandshake): SessionCiphers {
     this.#next = noise.split();
     this.#binding = noise.hash;
     this.#state = 'preparing';
     const key = noise.export(KeyPurpose.data);
     noise.dispose();
-    this.#modules.onAction({ type: 'renew-key', epoch: this.#epoch + 1, key });
+    this.#deps.onAction({ type: 'renew-key', epoch: this.#epoch + 1, key });
     return this.#next;
   }
 
@@ -163,7 +168,7 @@ export class Rekeying {
   #finish(): void {
     this.#epoch++;
     this.#state = 'idle';
-    this.#modules.onAction({ type: 'use-new-key' });
+    this.#deps.onAction({ type: 'use-new-key' });
   }
 }
 

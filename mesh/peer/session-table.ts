@@ -2,16 +2,16 @@
  * The table of all sessions, indexed by connection ID and by peer. It also enforces the limits that
  * sessions share.
  */
-import { earliest, type Timeout } from '../../core/clock.js';
+import { earliestTimeout, type Timeout } from '../../core/clock.js';
 import type { Endpoint } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { Connection, Introduction } from './connection.js';
+import type { Connection, PeerHandshakeInfo } from './connection.js';
 
 /** Maximum number of concurrent inbound handshakes. When it is exceeded, the oldest is closed. */
-export const MAX_INTRODUCING = 128;
+export const MAX_INBOUND_HANDSHAKES = 128;
 
 /** Memory limit for the incomplete messages of all sessions combined. */
-export const MAX_HELD_INPUT_BYTES = 256 * 1024 * 1024;
+export const MAX_BUFFERED_INPUT_BYTES = 256 * 1024 * 1024;
 
 export interface Session {
   readonly connId: number;
@@ -31,7 +31,7 @@ export interface Session {
   /** The membership digest sent in the handshake, or an empty string if none was sent. */
   readonly membersDigest: string;
   /** The peer's handshake information, or null until the session is admitted. */
-  introduction: Introduction | null;
+  introduction: PeerHandshakeInfo | null;
   readonly openedMs: number;
   /** Whether an overlay currently carries data in both directions. */
   established: boolean;
@@ -45,7 +45,7 @@ export interface Session {
   /**
    * The source address that the peer observes on our datagrams, or null if it has not reported one.
    */
-  seenAs: Endpoint | null;
+  observedEndpoint: Endpoint | null;
   /** Whether the socket's send buffer is full. */
   blocked: boolean;
   /** Number of buffered bytes that belong to an incomplete message. */
@@ -58,7 +58,7 @@ export interface Session {
 }
 
 /** A session that has passed admission. */
-export type AdmittedSession = Session & { readonly introduction: Introduction };
+export type AdmittedSession = Session & { readonly introduction: PeerHandshakeInfo };
 
 export function isAdmitted(session: Session): session is AdmittedSession {
   return session.introduction !== null;
@@ -66,7 +66,7 @@ export function isAdmitted(session: Session): session is AdmittedSession {
 
 export class SessionTable {
   /**
-   * All sessions, oldest first. BOUNDED by the connection limit, MAX_INTRODUCING and the dialer's
+   * All sessions, oldest first. BOUNDED by the connection limit, MAX_INBOUND_HANDSHAKES and the dialer's
    * targets.
    */
   readonly #byId = new Map<number, Session>();
@@ -94,7 +94,7 @@ export class SessionTable {
   }
 
   /** Returns the sessions with neighbours that run Weave Net 2. */
-  originals(): AdmittedSession[] {
+  legacySessions(): AdmittedSession[] {
     return [...this.admitted()].filter(({ introduction }) => introduction.seniorityMs === null);
   }
 
@@ -117,7 +117,7 @@ export class SessionTable {
       this.#deadlineStale = false;
       this.#deadline = null;
       for (const session of this.#byId.values()) {
-        this.#deadline = earliest(this.#deadline, session.connection.nextTimeout());
+        this.#deadline = earliestTimeout(this.#deadline, session.connection.nextTimeout());
       }
     }
     return this.#deadline;
@@ -137,7 +137,7 @@ export class SessionTable {
   }
 
   /** Marks the session as admitted, replacing any other session with the same peer. */
-  admit(session: Session, introduction: Introduction): AdmittedSession {
+  admit(session: Session, introduction: PeerHandshakeInfo): AdmittedSession {
     session.introduction = introduction;
     this.#deadlineStale = true;
     const admitted = session as AdmittedSession;
@@ -153,7 +153,7 @@ export class SessionTable {
     const { heldBytes } = session.connection;
     this.#heldBytes += heldBytes - session.heldBytes;
     session.heldBytes = heldBytes;
-    if (this.#heldBytes <= MAX_HELD_INPUT_BYTES) return null;
+    if (this.#heldBytes <= MAX_BUFFERED_INPUT_BYTES) return null;
     let most = session;
     for (const other of this.#byId.values()) if (other.heldBytes > most.heldBytes) most = other;
     return most;
@@ -173,7 +173,7 @@ export class SessionTable {
   /**
    * Returns the oldest inbound session in the handshake if there are too many, and null otherwise.
    */
-  excessCaller(): Session | null {
+  excessInboundSession(): Session | null {
     let oldest: Session | null = null;
     let count = 0;
     for (const session of this.#byId.values()) {
@@ -181,6 +181,6 @@ export class SessionTable {
       oldest ??= session;
       count++;
     }
-    return count > MAX_INTRODUCING ? oldest : null;
+    return count > MAX_INBOUND_HANDSHAKES ? oldest : null;
   }
 }

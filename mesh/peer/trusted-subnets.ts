@@ -2,13 +2,13 @@
  * Implements `--trusted-subnets`, which disables data encryption between hosts in the listed
  * subnets.
  */
-import { type Cidr, cidrContains, ipOf, toIp } from '../../core/ip.js';
-import type { Introduction } from './connection.js';
+import { type Cidr, cidrContains, endpointIp, toIp } from '../../core/ip.js';
+import type { PeerHandshakeInfo } from './connection.js';
 import type { Session } from './session-table.js';
 
 /** Returns true if the address, given as `ip:port` or a bare IP address, is in a trusted subnet. */
 export function isTrustedAddress(subnets: readonly Cidr[], remoteAddr: string): boolean {
-  const ip = ipOf(remoteAddr) ?? toIp(remoteAddr);
+  const ip = endpointIp(remoteAddr) ?? toIp(remoteAddr);
   return ip !== null && subnets.some((subnet) => cidrContains(subnet, ip));
 }
 
@@ -16,6 +16,6 @@ export function isTrustedAddress(subnets: readonly Cidr[], remoteAddr: string): 
  * Returns true if datagrams are unencrypted, because there is no password or both ends trust each
  * other's subnet (docs/reference/wire-protocol.md 3.11).
  */
-export function isInTheClear(session: Session, introduction: Introduction): boolean {
+export function isDataUnencrypted(session: Session, introduction: PeerHandshakeInfo): boolean {
   return introduction.sessionKey === null || (session.trustsRemote && introduction.trustsUs);
 }

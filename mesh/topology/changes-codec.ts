@@ -22,7 +22,7 @@ import { formatEndpoint, ipBytes, ipFromBytes, isIpv6, parseEndpoint } from '../
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { BASE_PORT } from '../../core/ports.js';
-import { clip } from '../../core/text.js';
+import { truncateText } from '../../core/text.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 import {
   type DecodedPeer,
@@ -38,7 +38,7 @@ export interface CompleteEntry {
 }
 
 /** A delta that brings an entry from version `since` or later up to `version`. */
-export interface ChangedEntry extends Pick<PeerEntry, 'name' | 'version'> {
+export interface EntryDelta extends Pick<PeerEntry, 'name' | 'version'> {
   readonly kind: 'changes';
   /** The low 16 bits of the entry's UID. */
   readonly uidMark: number;
@@ -49,15 +49,17 @@ export interface ChangedEntry extends Pick<PeerEntry, 'name' | 'version'> {
   readonly sum: number;
 }
 
-export type EntryNews = CompleteEntry | ChangedEntry;
-export type DecodedNews = { readonly kind: 'complete'; readonly entry: DecodedPeer } | ChangedEntry;
+export type EntryUpdate = CompleteEntry | EntryDelta;
+export type DecodedEntryUpdate =
+  | { readonly kind: 'complete'; readonly entry: DecodedPeer }
+  | EntryDelta;
 
 /** The header fields of an entry, which precede its links. */
-export type EntryHead = Pick<PeerEntry, 'name' | 'uid' | 'version' | 'shortId'>;
+export type EntryHeader = Pick<PeerEntry, 'name' | 'uid' | 'version' | 'shortId'>;
 
-export type ReceivedHead = (
-  | (EntryHead & { readonly kind: 'complete' })
-  | Pick<ChangedEntry, 'kind' | 'name' | 'version' | 'uidMark'>
+export type ReceivedEntryHeader = (
+  | (EntryHeader & { readonly kind: 'complete' })
+  | Pick<EntryDelta, 'kind' | 'name' | 'version' | 'uidMark'>
 ) & {
   /**
    * Whether the origin sent this update to us ahead of its other neighbours, which receive it
@@ -69,9 +71,9 @@ export type ReceivedHead = (
 /**
  * Target size of one update chunk, which takes 1 to 2 ms to process. The last entry may exceed it.
  */
-export const PART_BYTES = 12 * 1024;
+export const UPDATE_CHUNK_BYTES = 12 * 1024;
 /** Maximum number of links in one chunk. Each link takes at least two bytes. */
-const MAX_PART_LINKS = PART_BYTES / 2 + MAX_CONNECTIONS_PER_PEER;
+const MAX_PART_LINKS = UPDATE_CHUNK_BYTES / 2 + MAX_CONNECTIONS_PER_PEER;
 const MARK = 0;
 const MAX_UINT64 = 2n ** 64n - 1n;
 const MAX_SAFE = BigInt(Number.MAX_SAFE_INTEGER);
@@ -82,13 +84,13 @@ const LINK_FLAG = { outbound: 1, established: 2, host: 4, ipv4: 8, port: 16 } as
  * Returns the low 16 bits of a UID, which nearly always distinguish two runs of a peer. The entry
  * checksum catches collisions.
  */
-export const uidMark = (uid: bigint): number => Number(BigInt.asUintN(16, uid));
+export const truncateUid = (uid: bigint): number => Number(BigInt.asUintN(16, uid));
 
 /**
  * Returns a checksum of an entry. It detects accidental divergence, but is not secure against
  * forgery.
  */
-export function sumOfEntry(
+export function entryChecksum(
   entry: Pick<PeerEntry, 'uid' | 'shortId'> & {
     readonly connections: ReadonlyMap<PeerName, PeerLink>;
   },
@@ -121,7 +123,7 @@ export class ChangesWriter {
     return this.#bytes.length;
   }
 
-  write(update: EntryNews, isEarly = false): this {
+  write(update: EntryUpdate, isEarly = false): this {
     const { name, version } = update.kind === 'complete' ? update.entry : update;
     const common = isEarly ? FLAG.early : 0;
     if (update.kind === 'complete') {
@@ -187,7 +189,7 @@ export class ChangesWriter {
   }
 }
 
-export function encodeChanges(updates: Iterable<EntryNews>): Uint8Array {
+export function encodeChanges(updates: Iterable<EntryUpdate>): Uint8Array {
   const writer = new ChangesWriter();
   for (const update of updates) writer.write(update);
   return writer.finish();
@@ -202,10 +204,10 @@ export function encodeChanges(updates: Iterable<EntryNews>): Uint8Array {
  */
 export function decodeChanges(
   payload: Uint8Array,
-  isKnown: (head: ReceivedHead) => boolean = () => false,
-): DecodedNews[] {
+  isKnown: (head: ReceivedEntryHeader) => boolean = () => false,
+): DecodedEntryUpdate[] {
   const reader = new ChangesReader(payload);
-  const updates: DecodedNews[] = [];
+  const updates: DecodedEntryUpdate[] = [];
   for (let count = 0; reader.remaining > 0; count++) {
     if (count >= MAX_PEERS) {
       throw new DecodeError('too-many-peers', `topology update has more than ${MAX_PEERS} peers`);
@@ -232,7 +234,7 @@ class ChangesReader {
   }
 
   /** Reads the next entry. Returns null if the entry is already known. */
-  read(isKnown: (head: ReceivedHead) => boolean): DecodedNews | null {
+  read(isKnown: (head: ReceivedEntryHeader) => boolean): DecodedEntryUpdate | null {
     const bytes = this.#bytes;
     const flags = bytes.u8();
     const name = this.#names[this.#readNameIndex()] as PeerName;
@@ -249,7 +251,7 @@ class ChangesReader {
       const connections = new Map<PeerName, PeerLink>();
       this.#readLinks((link) => connections.set(link.remotePeer, link));
       const known = { name, uid, version, shortId, connections };
-      const text = clip(fromUtf8(nickname), MAX_NICKNAME_LENGTH);
+      const text = truncateText(fromUtf8(nickname), MAX_NICKNAME_LENGTH);
       return { kind: 'complete', entry: { ...known, nickname: text } };
     }
     const head = { kind: 'changes', name, version, uidMark: bytes.u16be() } as const;
@@ -291,7 +293,7 @@ class ChangesReader {
         // Truncate the host once here, because a payload may refer to it a million times.
         this.#hosts[nameIndex] =
           (flags & LINK_FLAG.ipv4) === 0
-            ? clip(fromUtf8(bytes.bytes(bytes.u16be())), MAX_REMOTE_ADDRESS_LENGTH)
+            ? truncateText(fromUtf8(bytes.bytes(bytes.u16be())), MAX_REMOTE_ADDRESS_LENGTH)
             : bytes.u32be();
       }
       const port = (flags & LINK_FLAG.port) === 0 ? BASE_PORT : bytes.u16be();
@@ -377,7 +379,7 @@ function splitAddress(text: string): Address {
 
 function joinAddress(host: Host, port: number): string {
   if (typeof host === 'string') {
-    return clip(port === 0 ? host : `${host}:${port}`, MAX_REMOTE_ADDRESS_LENGTH);
+    return truncateText(port === 0 ? host : `${host}:${port}`, MAX_REMOTE_ADDRESS_LENGTH);
   }
   const packed = host * 0x1_0000 + port;
   const known = textByPacked.get(packed);

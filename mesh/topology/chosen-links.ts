@@ -27,9 +27,9 @@ const ENOUGH_LINKS = 3;
 const MARGIN = 1.25;
 const MAX_RINGS = 4;
 /** How long a connection is kept after the last frame of a workload. */
-export const TRAFFIC_MS = 5 * 60_000;
+export const LINK_IDLE_TIMEOUT_MS = 5 * 60_000;
 /** How long a connection is kept after neither end selects it any more. */
-export const UNCHOSEN_MS = 60_000;
+export const UNSELECTED_LINK_GRACE_MS = 60_000;
 /**
  * A shorter grace period that applies just after a neighbour has closed an unselected connection.
  */
@@ -55,7 +55,7 @@ export const parseEager = (feature: string | undefined): number =>
 
 type Peers = ReadonlyMap<PeerName, PeerEntry>;
 
-export interface Choice {
+export interface LinkSelection {
   /** The ring neighbours, whose connections take priority over the connection limit. */
   readonly ring: ReadonlySet<PeerName>;
   readonly peers: ReadonlySet<PeerName>;
@@ -65,7 +65,7 @@ export interface Choice {
   readonly all: boolean;
 }
 
-export interface ChosenLinksOptions {
+export interface LinkSelectorOptions {
   readonly self: PeerName;
   /** The largest network size at which all peers are selected, or Infinity to always select all. */
   readonly eager: number;
@@ -73,7 +73,7 @@ export interface ChosenLinksOptions {
   readonly connLimit: number;
 }
 
-export class ChosenLinks {
+export class LinkSelector {
   /** The largest network size at which all peers are selected. */
   readonly eager: number;
   readonly #self: PeerName;
@@ -95,7 +95,7 @@ export class ChosenLinks {
   #isFollowing = false;
 
   constructor(
-    { self, eager, connLimit }: ChosenLinksOptions,
+    { self, eager, connLimit }: LinkSelectorOptions,
     { random }: { readonly random: Random },
   ) {
     this.#random = random;
@@ -121,7 +121,7 @@ export class ChosenLinks {
     this.#traffic.delete(peer);
   }
 
-  choose(peers: Peers, nowMs: number): Choice {
+  choose(peers: Peers, nowMs: number): LinkSelection {
     const ring = this.#ringOf(this.#self, peers);
     const all = peers.size <= this.eager || this.#lacksLinks(ring, peers, nowMs);
     const busy = new Set<PeerName>();
@@ -171,7 +171,7 @@ export class ChosenLinks {
    * @param eagerOf Returns the largest network size at which a neighbour wants a full mesh.
    */
   review(peers: Peers, eagerOf: (neighbour: PeerName) => number, nowMs: number): PeerName[] {
-    const waitMs = this.#isFollowing ? FOLLOWING_MS : UNCHOSEN_MS;
+    const waitMs = this.#isFollowing ? FOLLOWING_MS : UNSELECTED_LINK_GRACE_MS;
     this.#isFollowing = false;
     this.#reviewAtMs = this.#nextReviewMs(peers, nowMs);
     const links = linksOf(this.#self, peers);
@@ -180,7 +180,7 @@ export class ChosenLinks {
     this.#unchosen = new Map();
     if (peers.size <= this.eager * MARGIN && !isOver) return [];
     const chosen = this.choose(peers, nowMs);
-    const rings = new Rings(peers.keys(), this.#rings);
+    const rings = new HashRings(peers.keys(), this.#rings);
     const hasEnoughLinks = (peer: PeerName): boolean =>
       this.#hasEnoughRingLinks(peer, peers, rings);
     // Without discovery, all peers are selected as far as the limit allows.
@@ -214,7 +214,7 @@ export class ChosenLinks {
 
   #hasTraffic(peer: PeerName, nowMs: number): boolean {
     const lastMs = this.#traffic.get(peer);
-    return lastMs !== undefined && nowMs - lastMs < TRAFFIC_MS;
+    return lastMs !== undefined && nowMs - lastMs < LINK_IDLE_TIMEOUT_MS;
   }
 
   /**
@@ -231,7 +231,7 @@ export class ChosenLinks {
   /**
    * Returns true if the peer has enough links to its ring neighbours, which neither end will close.
    */
-  #hasEnoughRingLinks(name: PeerName, peers: Peers, rings: Rings): boolean {
+  #hasEnoughRingLinks(name: PeerName, peers: Peers, rings: HashRings): boolean {
     const links = peers.get(name)?.connections;
     if (links === undefined) return false;
     const ring = rings.neighboursOf(name);
@@ -260,7 +260,7 @@ const linksOf = (name: PeerName, peers: Peers): PeerEntry['connections'] =>
  * Returns the neighbours that have few links. They are sent every update, because random gossip
  * could miss them.
  */
-export function fewLinkedNeighbours(self: PeerEntry, peers: Peers): PeerName[] {
+export function poorlyConnectedNeighbours(self: PeerEntry, peers: Peers): PeerName[] {
   return [...self.connections.keys()].filter(
     (name) => (peers.get(name)?.connections.size ?? 0) < ENOUGH_LINKS,
   );
@@ -301,7 +301,7 @@ export function ringNeighbours(
  * Precomputed rings for looking up the neighbours of many peers. Construction costs about five
  * `ringNeighbours` calls, and each lookup is then a binary search.
  */
-export class Rings {
+export class HashRings {
   readonly #names: readonly PeerName[];
   /**
    * The sorted keys of each ring. A key is the ring position times the peer count, plus the peer's

@@ -3,7 +3,7 @@
  * instead of the complete entry.
  */
 import type { PeerName } from '../../core/peer-name.js';
-import { type ChangedEntry, type EntryNews, sumOfEntry, uidMark } from './changes-codec.js';
+import { type EntryDelta, type EntryUpdate, entryChecksum, truncateUid } from './changes-codec.js';
 import type { PeerEntry } from './peer-entry.js';
 import type { DecodedPeer } from './topology-codec.js';
 
@@ -33,7 +33,7 @@ interface Change {
 /** A cached update, with the entry state and base announcement that it was computed from. */
 interface CachedUpdate extends Pick<PeerEntry, 'uid' | 'version' | 'shortId'> {
   readonly oldest: Round;
-  readonly update: EntryNews;
+  readonly update: EntryUpdate;
 }
 
 export class EntryHistory {
@@ -70,7 +70,7 @@ export class EntryHistory {
   }
 
   /** Records that this version is about to be announced to neighbours. */
-  noteTold({ version, shortId }: PeerEntry, nowMs: number): void {
+  noteAnnounced({ version, shortId }: PeerEntry, nowMs: number): void {
     const rounds = this.#rounds;
     if (rounds.at(-1)?.version === version) return;
     while (nowMs - (rounds[1]?.atMs ?? nowMs) >= HEARD_MS) rounds.shift();
@@ -79,7 +79,7 @@ export class EntryHistory {
   }
 
   /** Returns the update to send: a delta if possible, and otherwise the complete entry. */
-  newsOf(entry: PeerEntry): EntryNews {
+  updateFor(entry: PeerEntry): EntryUpdate {
     const [oldest] = this.#rounds;
     if (oldest === undefined || this.isNew) return { kind: 'complete', entry };
     const { uid, version, shortId } = entry;
@@ -95,7 +95,10 @@ export class EntryHistory {
     return update;
   }
 
-  #updateSince({ version: baseVersion, shortId: baseShortId }: Round, entry: PeerEntry): EntryNews {
+  #updateSince(
+    { version: baseVersion, shortId: baseShortId }: Round,
+    entry: PeerEntry,
+  ): EntryUpdate {
     const { name, uid, version, shortId, connections } = entry;
     const since = baseVersion > this.#since ? baseVersion : this.#since;
     const changes = this.#changes.filter((change) => change.version > since);
@@ -104,21 +107,21 @@ export class EntryHistory {
     if (isMore || shortId !== baseShortId) return { kind: 'complete', entry };
     const links = names.flatMap((peer) => connections.get(peer) ?? []);
     const gone = names.filter((peer) => !connections.has(peer));
-    const head = { name, version, uidMark: uidMark(uid) };
-    return { kind: 'changes', ...head, since, links, gone, sum: sumOfEntry(entry) };
+    const head = { name, version, uidMark: truncateUid(uid) };
+    return { kind: 'changes', ...head, since, links, gone, sum: entryChecksum(entry) };
   }
 }
 
 /** Applies a delta to an entry. Returns null if the entry is not a valid base for the delta. */
-export function applyChanges(known: PeerEntry, changes: ChangedEntry): DecodedPeer | null {
+export function applyChanges(known: PeerEntry, changes: EntryDelta): DecodedPeer | null {
   const { version, since, links, gone, sum } = changes;
-  if (uidMark(known.uid) !== changes.uidMark || known.version < since) return null;
+  if (truncateUid(known.uid) !== changes.uidMark || known.version < since) return null;
   const connections = new Map(known.connections);
   for (const peer of gone) connections.delete(peer);
   for (const link of links) connections.set(link.remotePeer, link);
   const { name, uid, shortId, nickname } = known;
   const changed = { name, uid, version, shortId, nickname, connections };
-  return sumOfEntry(changed) === sum ? changed : null;
+  return entryChecksum(changed) === sum ? changed : null;
 }
 
 /**

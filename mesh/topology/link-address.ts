@@ -74,7 +74,7 @@ export function listeningAddresses(
  * Returns a peer's address for display, or an empty string if unknown. An address that another peer
  * has dialled is preferred over a source address.
  */
-export function callableAddress(name: PeerName, peers: Iterable<PeerEntry>): string {
+export function findPeerAddress(name: PeerName, peers: Iterable<PeerEntry>): string {
   let address = '';
   for (const { connections } of peers) {
     const link = connections.get(name);

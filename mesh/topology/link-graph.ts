@@ -31,16 +31,16 @@ export interface TopologyView {
  * indexes compares names. The neighbours of peer i are `targets[starts[i]] … targets[starts[i + 1]
  * - 1]`.
  */
-export interface Graph {
+export interface AdjacencyGraph {
   readonly starts: Int32Array;
   readonly targets: Int32Array;
 }
 
 interface Graphs {
   /** The graph of all reported links. */
-  readonly all: Graph;
+  readonly all: AdjacencyGraph;
   /** The graph of links that both ends report as established. */
-  readonly strict: Graph;
+  readonly strict: AdjacencyGraph;
 }
 
 export interface LinkGraphs extends Graphs {
@@ -233,11 +233,14 @@ export class LinkReader {
   }
 }
 
-const listOf = ({ starts, targets }: Graph, index: number): Int32Array =>
+const listOf = ({ starts, targets }: AdjacencyGraph, index: number): Int32Array =>
   targets.subarray(starts[index], starts[index + 1]);
 
 /** Returns a copy of the graph with the given adjacency lists replaced. */
-function replaceLists(graph: Graph, lists: ReadonlyMap<number, Int32Array>): Graph {
+function replaceLists(
+  graph: AdjacencyGraph,
+  lists: ReadonlyMap<number, Int32Array>,
+): AdjacencyGraph {
   const { starts, targets } = graph;
   const indexes = Int32Array.from(lists.keys()).sort();
   let length = targets.length;
@@ -269,7 +272,7 @@ function replaceLists(graph: Graph, lists: ReadonlyMap<number, Int32Array>): Gra
  * Returns the subgraph of links that are established in both directions.
  * @param established One flag for each link in the graph.
  */
-function strictPart({ starts, targets }: Graph, established: Uint8Array): Graph {
+function strictPart({ starts, targets }: AdjacencyGraph, established: Uint8Array): AdjacencyGraph {
   const count = starts.length - 1;
   // Build the reverse graph, which lists the peers that report an established link to each peer.
   const ends = new Int32Array(count + 1);

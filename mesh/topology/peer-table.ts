@@ -5,20 +5,20 @@
  * then supersedes (see version-limits.ts).
  * Source: docs/reference/wire-protocol.md 3.10, 4.2, 4.3, 6.
  */
-import { digestOfNumbers } from '../../core/crypto/digest.js';
+import { hashNumbers } from '../../core/crypto/digest.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { clip } from '../../core/text.js';
+import { truncateText } from '../../core/text.js';
 import {
   ChangesWriter,
-  type DecodedNews,
+  type DecodedEntryUpdate,
   decodeChanges,
-  type EntryHead,
+  type EntryHeader,
   isChangesPayload,
-  type ReceivedHead,
-  uidMark,
+  type ReceivedEntryHeader,
+  truncateUid,
 } from './changes-codec.js';
 import { applyChanges, changedLinks, EntryHistory } from './entry-history.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
@@ -45,7 +45,7 @@ export interface PeerTableOptions {
   };
 }
 
-export interface PeerTableModules {
+export interface PeerTableDeps {
   readonly random: Random;
   /** The signed version limits. Without a password there are none, and all entries are trusted. */
   readonly members?: VersionLimits | null;
@@ -81,7 +81,7 @@ export interface UpdateResult extends TopologyEffects {
   readonly rival: Pick<PeerEntry, 'uid' | 'nickname'> | null;
 }
 
-export interface IntroduceResult extends TopologyEffects {
+export interface AddPeerResult extends TopologyEffects {
   readonly entry: PeerEntry;
   readonly created: boolean;
   /**
@@ -91,7 +91,7 @@ export interface IntroduceResult extends TopologyEffects {
   readonly restarted: boolean;
 }
 
-export interface CollectResult extends TopologyEffects {
+export interface GarbageCollectionResult extends TopologyEffects {
   readonly removed: readonly PeerName[];
 }
 
@@ -99,7 +99,7 @@ export interface CollectResult extends TopologyEffects {
  * Maximum number of peers without a host key, such as legacy peers, because any neighbour can
  * invent them. The limit only applies in networks with host keys.
  */
-export const MAX_STRANGERS = 1_000;
+export const MAX_KEYLESS_PEERS = 1_000;
 const MAX_PREMATURE = 100;
 const MAX_VERSION = 2n ** 64n - 1n;
 const MAX_UID = MAX_VERSION;
@@ -123,7 +123,7 @@ export class PeerTable {
   readonly shortIds = new ShortIds();
   readonly #self: MutableEntry;
   readonly #random: Random;
-  readonly #members: PeerTableModules['members'];
+  readonly #members: PeerTableDeps['members'];
   /**
    * Entries by peer name. BOUNDED by MAX_PEERS; an update that would exceed the limit is rejected
    * entirely.
@@ -159,17 +159,17 @@ export class PeerTable {
     'topology-entries-improved': 0,
     'topology-entries-stale': 0,
     'topology-entries-forged': 0,
-    'topology-strangers-refused': 0,
+    'topology-keyless-peers-refused': 0,
     'topology-own-incarnations': 0,
     'topology-own-entry-forged': 0,
     'topology-peers-collected': 0,
     'topology-short-id-moves': 0,
   };
 
-  constructor(options: PeerTableOptions, modules: PeerTableModules) {
-    this.#random = modules.random;
-    this.#members = modules.members;
-    const nickname = clip(options.self.nickname, MAX_NICKNAME_LENGTH);
+  constructor(options: PeerTableOptions, deps: PeerTableDeps) {
+    this.#random = deps.random;
+    this.#members = deps.members;
+    const nickname = truncateText(options.self.nickname, MAX_NICKNAME_LENGTH);
     this.#self = { ...emptyEntry(options.self.name), ...options.self, nickname };
     this.self = this.#self;
     this.#staleDigests.add(this.#self);
@@ -215,12 +215,7 @@ export class PeerTable {
    * is left unchanged, because only topology gossip may modify it (wire-protocol.md C27).
    * @throws {ProtocolError} With code `too-many-peers`. The table is unchanged in that case.
    */
-  introduce(
-    name: PeerName,
-    nickname: string,
-    uid: bigint,
-    shortId: number | null,
-  ): IntroduceResult {
+  introduce(name: PeerName, nickname: string, uid: bigint, shortId: number | null): AddPeerResult {
     const effects: MutableEffects = { selfChanged: false, mappingChanged: false };
     const known = this.#peers.get(name);
     const restarted = known !== undefined && known.uid !== uid;
@@ -233,7 +228,7 @@ export class PeerTable {
     const entry = known ?? this.#addPlaceholder(name);
     this.#mayHaveGarbage = true;
     this.#noteChange(entry);
-    entry.nickname = clip(nickname, MAX_NICKNAME_LENGTH);
+    entry.nickname = truncateText(nickname, MAX_NICKNAME_LENGTH);
     entry.uid = uid;
     this.#setShortId(entry, shortId, effects);
     this.#claimShortId(effects);
@@ -286,7 +281,7 @@ export class PeerTable {
     const early = new Set<PeerName>();
     let stale = 0;
     try {
-      const isKnown = (head: ReceivedHead): boolean => {
+      const isKnown = (head: ReceivedEntryHeader): boolean => {
         if (head.isEarly) early.add(head.name);
         const known = this.#peers.get(head.name);
         if (known === undefined || !isStale(head, known) || !this.#isVersionAllowed(known))
@@ -348,7 +343,7 @@ export class PeerTable {
    * @param options.maxBytes The size limit, which the last entry may exceed.
    * @param options.isEarly Whether this update precedes the announcement to all neighbours.
    */
-  encodeNews(
+  encodeCompact(
     names: Iterable<PeerName>,
     isComplete: boolean,
     options: { readonly maxBytes?: number; readonly isEarly?: boolean } = {},
@@ -361,16 +356,19 @@ export class PeerTable {
       if (done) break;
       const entry = this.#peers.get(name);
       if (entry === undefined) continue;
-      writer.write(isComplete ? { kind: 'complete', entry } : entry.history.newsOf(entry), isEarly);
+      writer.write(
+        isComplete ? { kind: 'complete', entry } : entry.history.updateFor(entry),
+        isEarly,
+      );
     }
     return writer.finish();
   }
 
   /** Records that the current versions of these entries are about to be announced. */
-  noteTold(names: Iterable<PeerName>, nowMs: number): void {
+  noteAnnounced(names: Iterable<PeerName>, nowMs: number): void {
     for (const name of names) {
       const entry = this.#peers.get(name);
-      entry?.history.noteTold(entry, nowMs);
+      entry?.history.noteAnnounced(entry, nowMs);
     }
   }
 
@@ -420,7 +418,7 @@ export class PeerTable {
    * Removes peers that are unreachable over reported links, whether or not those links are
    * established.
    */
-  collectGarbage(): CollectResult {
+  collectGarbage(): GarbageCollectionResult {
     const effects: MutableEffects = { selfChanged: false, mappingChanged: false };
     if (!this.#mayHaveGarbage) return { removed: [], ...effects };
     this.#mayHaveGarbage = false;
@@ -478,7 +476,10 @@ export class PeerTable {
    * limit.
    * @param missing Receives the peers whose deltas could not be applied.
    */
-  #expandAndValidate(incoming: readonly DecodedNews[], missing: Set<PeerName>): DecodedPeer[] {
+  #expandAndValidate(
+    incoming: readonly DecodedEntryUpdate[],
+    missing: Set<PeerName>,
+  ): DecodedPeer[] {
     const peers: DecodedPeer[] = [];
     for (const one of incoming) {
       const isComplete = one.kind === 'complete';
@@ -496,7 +497,7 @@ export class PeerTable {
    * Returns true if the entry's version is within its host's signed limit. A stored entry can fail
    * this check if it arrived before the host's key.
    */
-  #isVersionAllowed({ name, version }: EntryHead): boolean {
+  #isVersionAllowed({ name, version }: EntryHeader): boolean {
     return this.#members?.allows(name, version) ?? true;
   }
 
@@ -512,10 +513,10 @@ export class PeerTable {
         if (!this.#peers.has(one) && isKeyless(one)) fresh.add(one);
       }
     }
-    if (fresh.size === 0 || this.#peers.size + fresh.size <= MAX_STRANGERS) return new Set();
+    if (fresh.size === 0 || this.#peers.size + fresh.size <= MAX_KEYLESS_PEERS) return new Set();
     const known = [...this.#peers.keys()].filter(isKeyless).length;
-    const refused = [...fresh].slice(Math.max(0, MAX_STRANGERS - known));
-    this.#counters['topology-strangers-refused'] += refused.length;
+    const refused = [...fresh].slice(Math.max(0, MAX_KEYLESS_PEERS - known));
+    this.#counters['topology-keyless-peers-refused'] += refused.length;
     return new Set(refused);
   }
 
@@ -581,7 +582,7 @@ export class PeerTable {
 
   /** Changes the local nickname. */
   rename(nickname: string): void {
-    this.#self.nickname = clip(nickname, MAX_NICKNAME_LENGTH);
+    this.#self.nickname = truncateText(nickname, MAX_NICKNAME_LENGTH);
     this.repeat();
   }
 
@@ -707,7 +708,7 @@ function digestOfEntry({ name, uid, version, shortId }: PeerEntry): bigint {
   const [low, high] = [name % 0x1_0000_0000, Math.floor(name / 0x1_0000_0000)];
   const words = [uid, uid >> 32n, version, version >> 32n];
   const numbers = words.map((word) => Number(BigInt.asUintN(32, word)));
-  return digestOfNumbers(low, high, shortId ?? -1, ...numbers);
+  return hashNumbers(low, high, shortId ?? -1, ...numbers);
 }
 
 function isPlaceholder(entry: PeerEntry): boolean {
@@ -718,17 +719,17 @@ function isPlaceholder(entry: PeerEntry): boolean {
  * Returns true if an update adds nothing to the known entry. A delta for the same version but a
  * different UID is not stale, because only the complete entry shows which UID wins.
  */
-function isStale(head: ReceivedHead, known: PeerEntry): boolean {
+function isStale(head: ReceivedEntryHeader, known: PeerEntry): boolean {
   if (head.kind === 'complete') return !isNewer(head, known);
   return head.version < known.version || isSameVersion(head, known);
 }
 
-function isSameVersion(head: ReceivedHead, { uid, version }: PeerEntry): boolean {
-  const isSame = head.kind === 'complete' ? head.uid === uid : head.uidMark === uidMark(uid);
+function isSameVersion(head: ReceivedEntryHeader, { uid, version }: PeerEntry): boolean {
+  const isSame = head.kind === 'complete' ? head.uid === uid : head.uidMark === truncateUid(uid);
   return isSame && head.version === version;
 }
 
-function isNewer(peer: EntryHead, known: PeerEntry): boolean {
+function isNewer(peer: EntryHeader, known: PeerEntry): boolean {
   if (peer.version !== known.version) return peer.version > known.version;
   if (peer.uid !== known.uid) return peer.uid > known.uid;
   // The protocol 1 handshake has no short ID, so the ID arrives later by gossip.

@@ -45,7 +45,7 @@ const WALK_SHARE = 0.1;
  */
 const WALK_LINKS_PER_MS = 20_000;
 
-export interface RouteSchedulerModules {
+export interface RouteSchedulerDeps {
   readonly topology: TopologyView;
   readonly random: Random;
   /** Clock for timing calculations. If it is omitted, durations are estimated. */
@@ -56,7 +56,7 @@ export interface RouteSchedulerModules {
 
 export class RouteScheduler {
   readonly #localPeer: PeerName;
-  readonly #modules: RouteSchedulerModules;
+  readonly #deps: RouteSchedulerDeps;
   readonly #reader = new LinkReader();
   #graphs: LinkGraphs;
   #routes: Routes;
@@ -70,10 +70,10 @@ export class RouteScheduler {
   #walkBudgetAtMs = Number.NEGATIVE_INFINITY;
   #walksRefused = 0;
 
-  constructor(options: { readonly localPeer: PeerName }, modules: RouteSchedulerModules) {
+  constructor(options: { readonly localPeer: PeerName }, deps: RouteSchedulerDeps) {
     this.#localPeer = options.localPeer;
-    this.#modules = modules;
-    this.#graphs = this.#reader.read(modules.topology, options.localPeer);
+    this.#deps = deps;
+    this.#graphs = this.#reader.read(deps.topology, options.localPeer);
     this.#routes = new Routes(this.#graphs, options.localPeer);
   }
 
@@ -125,7 +125,7 @@ export class RouteScheduler {
         return strict ?? this.#routes.unicastAll.get(destination);
       },
       broadcastHops: (source) => this.#broadcastHops(source, nowMs),
-      randomNeighbours: (exclude) => this.#routes.randomNeighbours(exclude, this.#modules.random),
+      randomNeighbours: (exclude) => this.#routes.randomNeighbours(exclude, this.#deps.random),
     };
   }
 
@@ -151,7 +151,7 @@ export class RouteScheduler {
       this.#walksRefused++;
       return [];
     }
-    const { clock } = this.#modules;
+    const { clock } = this.#deps;
     const startedMs = clock?.nowMs() ?? 0;
     const hops = routes.broadcastAll(source);
     const tookMs = clock ? clock.nowMs() - startedMs : routes.linkCount / WALK_LINKS_PER_MS;
@@ -173,7 +173,7 @@ export class RouteScheduler {
   }
 
   #recalculate(nowMs: number): void {
-    const { topology, onRecalculated, clock } = this.#modules;
+    const { topology, onRecalculated, clock } = this.#deps;
     const startedMs = clock?.nowMs() ?? 0;
     this.#dueMs = null;
     this.#lastMs = nowMs;

@@ -7,7 +7,12 @@
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { type Graph, type LinkGraphs, LinkReader, type TopologyView } from './link-graph.js';
+import {
+  type AdjacencyGraph,
+  type LinkGraphs,
+  LinkReader,
+  type TopologyView,
+} from './link-graph.js';
 
 export type { RoutedPeer, TopologyView } from './link-graph.js';
 
@@ -38,8 +43,8 @@ export class Routes {
   readonly #names: readonly PeerName[];
   readonly #indexOf: ReadonlyMap<PeerName, number>;
   readonly #self: number;
-  readonly #all: Graph;
-  readonly #strict: Graph;
+  readonly #all: AdjacencyGraph;
+  readonly #strict: AdjacencyGraph;
   /** The cached result of `unicastAll`, or null until it is first needed. */
   #unicastAll: ReadonlyMap<PeerName, PeerName> | null;
   /**
@@ -178,13 +183,13 @@ export class Routes {
     return this.#weighted;
   }
 
-  #neighbours(graph: Graph): number[] {
+  #neighbours(graph: AdjacencyGraph): number[] {
     if (this.#self === UNREACHED) return [];
     const { starts, targets } = graph;
     return [...targets.subarray(starts[this.#self], starts[this.#self + 1])];
   }
 
-  #firstHops(graph: Graph): Int32Array {
+  #firstHops(graph: AdjacencyGraph): Int32Array {
     if (this.#self === UNREACHED) return NO_INDEXES;
     return walk(graph, this.#names.length, this.#self, UNREACHED).firstHop;
   }
@@ -215,7 +220,7 @@ export class Routes {
    * Each search therefore starts at r and all of its neighbours p < self, and checks whether it
    * reaches S within d steps. Searches run in parallel, with one bit per neighbour.
    */
-  #findMissed(graph: Graph, neighbours: Int32Array): Int32Array[] {
+  #findMissed(graph: AdjacencyGraph, neighbours: Int32Array): Int32Array[] {
     const count = this.#names.length;
     if (neighbours.length === 0) return [];
     const levels = levelsFrom(graph, count, this.#self);
@@ -280,7 +285,7 @@ const NO_HOPS: readonly PeerName[] = [];
  *   if the path bypasses `root`.
  */
 function walk(
-  graph: Graph,
+  graph: AdjacencyGraph,
   count: number,
   start: number,
   stop: number,
@@ -314,7 +319,7 @@ function walk(
 }
 
 /** Groups peers by their distance from `start`. Element d holds the peers at distance d. */
-function levelsFrom(graph: Graph, count: number, start: number): readonly Int32Array[] {
+function levelsFrom(graph: AdjacencyGraph, count: number, start: number): readonly Int32Array[] {
   const { starts, targets } = graph;
   const reached = new Uint8Array(count);
   const queue = new Int32Array(count);
@@ -345,7 +350,7 @@ function levelsFrom(graph: Graph, count: number, start: number): readonly Int32A
  *   reached it within d steps.
  */
 function searchTogether(
-  { starts, targets }: Graph,
+  { starts, targets }: AdjacencyGraph,
   count: number,
   searches: readonly (readonly number[])[],
   levels: readonly Int32Array[],
@@ -396,7 +401,7 @@ function searchTogether(
 }
 
 /** Returns the neighbours of `peer` whose index is lower than `limit`. */
-function lowerNeighbours(graph: Graph, peer: number, limit: number): number[] {
+function lowerNeighbours(graph: AdjacencyGraph, peer: number, limit: number): number[] {
   const { starts, targets } = graph;
   const lower: number[] = [];
   for (let edge = starts[peer] as number; edge < (starts[peer + 1] as number); edge++) {

@@ -4,10 +4,10 @@
  * Source: docs/reference/wire-protocol.md 6.4, C31.
  */
 import { DecodeError, ProtocolError } from '../../core/errors.js';
-import { cutValues } from '../../core/gob/cut.js';
+import { splitGobValues } from '../../core/gob/split.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import type { GossipChannel, GossipData, StateParts } from '../gossip-channel.js';
-import { isChangesPayload, PART_BYTES } from './changes-codec.js';
+import type { DigestibleState, GossipChannel, GossipData } from '../gossip-channel.js';
+import { isChangesPayload, UPDATE_CHUNK_BYTES } from './changes-codec.js';
 import type { PeerTable, UpdateResult } from './peer-table.js';
 
 export const TOPOLOGY_CHANNEL = 'topology';
@@ -31,7 +31,7 @@ const MAX_CHANGED_PEERS = 32;
 const MAX_NEW_PEERS = 8;
 
 /** For each entry, the neighbours that have sent us its current version. */
-export type ToldBy = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
+export type SendersByEntry = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
 
 /**
  * A pending topology update, stored as a set of peer names. BOUNDED by the number of known peers.
@@ -50,13 +50,13 @@ class TopologyUpdate implements GossipData {
   #encodedRevision = -1;
   /** Whether to send complete entries instead of deltas. */
   #isComplete: boolean;
-  readonly #receivedFrom: ToldBy;
+  readonly #receivedFrom: SendersByEntry;
 
   constructor(
     topology: PeerTable,
     names: ReadonlySet<PeerName>,
     isComplete: boolean,
-    receivedFrom: ToldBy = new Map(),
+    receivedFrom: SendersByEntry = new Map(),
   ) {
     this.#topology = topology;
     this.#names = names;
@@ -81,8 +81,8 @@ class TopologyUpdate implements GossipData {
   *encodeShort(): Iterable<Uint8Array> {
     const names = this.#names.values();
     for (;;) {
-      const options = { maxBytes: PART_BYTES, isEarly: this.isEarly };
-      const payload = this.#topology.encodeNews(names, this.#isComplete, options);
+      const options = { maxBytes: UPDATE_CHUNK_BYTES, isEarly: this.isEarly };
+      const payload = this.#topology.encodeCompact(names, this.#isComplete, options);
       if (payload.length === 0) return;
       yield payload;
     }
@@ -141,7 +141,7 @@ class TopologyUpdate implements GossipData {
   }
 }
 
-export interface TopologyChannelModules {
+export interface TopologyChannelDeps {
   readonly topology: PeerTable;
   /**
    * Called after each update is merged and before it is relayed.
@@ -152,32 +152,32 @@ export interface TopologyChannelModules {
 
 export class TopologyChannel implements GossipChannel {
   readonly name = TOPOLOGY_CHANNEL;
-  readonly greets = true;
+  readonly startsOwnComparison = true;
   /** Exposes one digest per peer for state comparison. */
-  readonly parts: StateParts;
-  readonly #modules: TopologyChannelModules;
+  readonly parts: DigestibleState;
+  readonly #deps: TopologyChannelDeps;
 
-  constructor(modules: TopologyChannelModules) {
-    this.#modules = modules;
+  constructor(deps: TopologyChannelDeps) {
+    this.#deps = deps;
     this.parts = {
-      digests: () => modules.topology.digests(),
+      digests: () => deps.topology.digests(),
       stateOf: (keys) => {
-        const { peers } = modules.topology;
+        const { peers } = deps.topology;
         return this.#state(new Set(([...keys] as PeerName[]).filter((name) => peers.has(name))));
       },
     };
   }
 
   /** Returns an update with the recent changes to these peers, or null if `names` is empty. */
-  news(names: ReadonlySet<PeerName>, receivedFrom?: ToldBy): GossipData | null {
+  deltaUpdate(names: ReadonlySet<PeerName>, receivedFrom?: SendersByEntry): GossipData | null {
     return names.size === 0
       ? null
-      : new TopologyUpdate(this.#modules.topology, names, false, receivedFrom);
+      : new TopologyUpdate(this.#deps.topology, names, false, receivedFrom);
   }
 
   /** Returns an update with the local entry, for a neighbour that needs it ahead of the others. */
-  earlyNews(): GossipData {
-    const { topology } = this.#modules;
+  earlyUpdate(): GossipData {
+    const { topology } = this.#deps;
     const news = new TopologyUpdate(topology, new Set([topology.self.name]), false);
     news.isEarly = true;
     return news;
@@ -186,7 +186,7 @@ export class TopologyChannel implements GossipChannel {
   cut(payload: Uint8Array): Iterable<Uint8Array> {
     // A gob update has two values per peer: a summary and its links. Compact updates are already
     // chunked.
-    return isChangesPayload(payload) ? [payload] : cutValues(payload, LEGACY_CHUNK_BYTES, 2);
+    return isChangesPayload(payload) ? [payload] : splitGobValues(payload, LEGACY_CHUNK_BYTES, 2);
   }
 
   /**
@@ -204,7 +204,7 @@ export class TopologyChannel implements GossipChannel {
    * @throws {DecodeError} If the update is invalid.
    */
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
-    return this.news(this.#apply(payload, source, nowMs).received);
+    return this.deltaUpdate(this.#apply(payload, source, nowMs).received);
   }
 
   /**
@@ -219,11 +219,11 @@ export class TopologyChannel implements GossipChannel {
   }
 
   completeState(): GossipData | null {
-    return this.#state(new Set(this.#modules.topology.peers.keys()));
+    return this.#state(new Set(this.#deps.topology.peers.keys()));
   }
 
   #state(names: ReadonlySet<PeerName>): GossipData | null {
-    return names.size === 0 ? null : new TopologyUpdate(this.#modules.topology, names, true);
+    return names.size === 0 ? null : new TopologyUpdate(this.#deps.topology, names, true);
   }
 
   #apply(payload: Uint8Array, sender: PeerName, nowMs: number): UpdateResult {
@@ -233,8 +233,8 @@ export class TopologyChannel implements GossipChannel {
         `topology update is too large (${payload.length} bytes)`,
       );
     }
-    const result = this.#modules.topology.applyUpdate(payload);
-    this.#modules.onUpdate(result, sender, nowMs);
+    const result = this.#deps.topology.applyUpdate(payload);
+    this.#deps.onUpdate(result, sender, nowMs);
     return result;
   }
 }

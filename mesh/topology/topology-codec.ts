@@ -7,7 +7,7 @@ import { DecodeError } from '../../core/errors.js';
 import { GobDecoder, GobEncoder, gob } from '../../core/gob/index.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/peer-name.js';
-import { clip } from '../../core/text.js';
+import { truncateText } from '../../core/text.js';
 import type { PeerEntry, PeerLink } from './peer-entry.js';
 
 /** A peer as described by an update. Placeholders have only a name. */
@@ -107,12 +107,12 @@ function toPeer(summary: Summary, list: readonly ConnectionSummary[]): DecodedPe
   for (const item of list) {
     const { Outbound: outbound, Established: established } = item;
     const remotePeer = peerNameFromBytes(item.NameByte);
-    const remoteTcpAddr = clip(item.RemoteTCPAddr, MAX_REMOTE_ADDRESS_LENGTH);
+    const remoteTcpAddr = truncateText(item.RemoteTCPAddr, MAX_REMOTE_ADDRESS_LENGTH);
     connections.set(remotePeer, { remotePeer, remoteTcpAddr, outbound, established });
   }
   return {
     name: peerNameFromBytes(summary.NameByte),
-    nickname: clip(summary.NickName, MAX_NICKNAME_LENGTH),
+    nickname: truncateText(summary.NickName, MAX_NICKNAME_LENGTH),
     uid: summary.UID,
     version: summary.Version,
     shortId: summary.HasShortID ? summary.ShortID : null,

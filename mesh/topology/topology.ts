@@ -8,15 +8,15 @@
  *
  * Changes arrive in bursts, so most of this work is debounced.
  */
-import { type Clock, earliest, type Timeout } from '../../core/clock.js';
+import { type Clock, earliestTimeout, type Timeout } from '../../core/clock.js';
 import type { Ip } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { GossipChannel, LinkSender } from '../gossip-channel.js';
+import type { GossipChannel, TopologyGossipSender } from '../gossip-channel.js';
 import type { ForwardingTables } from '../overlay.js';
 import { toLinkAddress } from './link-address.js';
 import {
   PeerTable,
-  type PeerTableModules,
+  type PeerTableDeps,
   type PeerTableOptions,
   type UpdateResult,
 } from './peer-table.js';
@@ -82,7 +82,7 @@ export interface NewLink {
   readonly comparesDigests: boolean;
 }
 
-export interface TopologyModules extends PeerTableModules {
+export interface TopologyDeps extends PeerTableDeps {
   readonly clock?: Clock | undefined;
   /** Called with new forwarding tables for the data path. */
   readonly onForwarding: (tables: ForwardingTables) => void;
@@ -102,9 +102,9 @@ export class Topology {
   readonly routes: RouteScheduler;
   /** The topology's gossip channel, which the mesh must register. */
   readonly channel: GossipChannel;
-  readonly #modules: TopologyModules;
+  readonly #deps: TopologyDeps;
   readonly #channel: TopologyChannel;
-  #sender: LinkSender | null = null;
+  #sender: TopologyGossipSender | null = null;
   /**
    * Entries to announce, each with the neighbours that already have its current version. BOUNDED by
    * the number of peers times the number of neighbours.
@@ -141,10 +141,10 @@ export class Topology {
   #forgetAtMs: number | null = null;
   #incompleteSinceMs: number | null = null;
 
-  constructor(options: PeerTableOptions, modules: TopologyModules) {
-    const { random, clock, onForwarding } = modules;
-    this.#modules = modules;
-    this.table = new PeerTable(options, modules);
+  constructor(options: PeerTableOptions, deps: TopologyDeps) {
+    const { random, clock, onForwarding } = deps;
+    this.#deps = deps;
+    this.table = new PeerTable(options, deps);
     const { table } = this;
     let sent: ForwardingTables | null = null;
     const onRecalculated = (tables: ForwardingTables): void => {
@@ -174,7 +174,7 @@ export class Topology {
   /**
    * Sets the gossip sender and schedules the first route calculation. Call before adding any link.
    */
-  start(sender: LinkSender, nowMs: number): void {
+  start(sender: TopologyGossipSender, nowMs: number): void {
     this.#sender = sender;
     // The data path needs tables that contain this router before any peer joins.
     this.routes.request(nowMs);
@@ -211,7 +211,7 @@ export class Topology {
     if (!this.table.setEstablished(name, works)) return;
     this.#linksChanged([], nowMs);
     // A link is only used once both ends report it, so notify the neighbour immediately.
-    if (works) this.#sender?.neighbour(name, this.#channel.earlyNews());
+    if (works) this.#sender?.neighbour(name, this.#channel.earlyUpdate());
     else {
       // Announce the loss quickly. The neighbour may keep sending on the dead link until the update
       // reaches it.
@@ -288,9 +288,12 @@ export class Topology {
     const compareAtMs = this.#comparisonAtMs();
     const settle = wakeUp(compareAtMs === Infinity ? null : compareAtMs, 'topology comparison');
     const early = wakeUp(this.#earlyAtMs, 'early news');
-    const own = earliest(earliest(update, collection), earliest(earliest(fetch, settle), early));
+    const own = earliestTimeout(
+      earliestTimeout(update, collection),
+      earliestTimeout(earliestTimeout(fetch, settle), early),
+    );
     const forget = wakeUp(this.#forgetAtMs, 'premature entries');
-    return earliest(earliest(own, forget), this.routes.nextTimeout());
+    return earliestTimeout(earliestTimeout(own, forget), this.routes.nextTimeout());
   }
 
   /**
@@ -327,12 +330,12 @@ export class Topology {
     const known = [...this.#changed.keys()].filter((name) => this.table.peers.has(name));
     const names = new Set(known);
     if (!isOwnDue) names.delete(self);
-    this.table.noteTold(names, nowMs);
-    const news = this.#channel.news(names, this.#changed);
+    this.table.noteAnnounced(names, nowMs);
+    const news = this.#channel.deltaUpdate(names, this.#changed);
     this.#changed = isOwnDue ? new Map() : new Map([[self, new Set()]]);
     if (news === null) return;
     if (news.isBulk === true) this.compareSoon(nowMs);
-    this.#sender?.some(news, BULK_NEIGHBOURS);
+    this.#sender?.spreadLimited(news, BULK_NEIGHBOURS);
   }
 
   /** Schedules the follow-up work after a received update has been merged into the table. */
@@ -347,12 +350,12 @@ export class Topology {
     if (this.#early.size > 0) this.#earlyAtMs ??= nowMs + EARLY_MS;
     this.#relay(news, nowMs);
     if (improved.size > 0) {
-      this.#modules.onAddressesLearnt(nowMs);
+      this.#deps.onAddressesLearnt(nowMs);
       this.routes.request(nowMs, this.#confirmsLocalLink(improved));
     }
     for (const name of shared) this.#changed.get(name)?.add(sender);
     if (selfChanged) this.#scheduleAnnouncement([], nowMs);
-    if (result.rival !== null) this.#modules.onRival(result.rival, nowMs);
+    if (result.rival !== null) this.#deps.onRival(result.rival, nowMs);
     this.#collectAtMs ??= nowMs + COLLECTION_DELAY_MS;
   }
 
@@ -364,8 +367,7 @@ export class Topology {
       this.#isRelaying = true;
       // Add jitter, so that two neighbours do not send each other the same update simultaneously.
       const collectMs = Math.max(RELAY_DELAY_MS, this.table.peers.size * RELAY_MS_PER_PEER);
-      const delayMs =
-        Math.min(collectMs, 2 * RELAY_DELAY_MS) * (0.5 + this.#modules.random.float());
+      const delayMs = Math.min(collectMs, 2 * RELAY_DELAY_MS) * (0.5 + this.#deps.random.float());
       this.#updateAtMs = Math.min(this.#updateAtMs ?? Infinity, nowMs + delayMs);
     }
   }
@@ -430,7 +432,7 @@ export class Topology {
     if (removed.length === 0) return;
     this.#forgetAtMs ??= nowMs + PREMATURE_MS;
     this.routes.request(nowMs);
-    for (const name of removed) this.#modules.onPeerRemoved(name);
+    for (const name of removed) this.#deps.onPeerRemoved(name);
   }
 }
 

@@ -8,7 +8,7 @@
  */
 import { ByteReader, ByteWriter } from '../../core/bytes.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { type PageBook, SUBJECT } from '../book/page.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/record.js';
 
 /**
  * The step by which a limit is raised. It lasts for years of normal use, and an attacker needs 2^31
@@ -22,33 +22,33 @@ const HEADROOM = 2n ** 32n;
 const MAX_SUPERSEDED_VERSION = 2n ** 63n;
 const MAX_VERSION = 2n ** 64n - 1n;
 
-export interface VersionLimitsModules {
+export interface VersionLimitsDeps {
   readonly self: PeerName;
-  readonly book: Pick<PageBook, 'follow' | 'write'>;
+  readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   readonly hasKey: (host: PeerName) => boolean;
   /** Called when a limit changes, since previously rejected entries may now be valid. */
   readonly onRaised: () => void;
 }
 
 export class VersionLimits {
-  readonly #modules: VersionLimitsModules;
+  readonly #deps: VersionLimitsDeps;
   /** Published limits by host. BOUNDED by the number of origins in the record store. */
   readonly #limits = new Map<PeerName, bigint>();
 
-  constructor(modules: VersionLimitsModules) {
-    this.#modules = modules;
-    modules.book.follow(SUBJECT.versionLimit, {
+  constructor(deps: VersionLimitsDeps) {
+    this.#deps = deps;
+    deps.records.subscribe(HOST_RECORD_TYPE.versionLimit, {
       decode: (content) => new ByteReader(content).u64be(),
-      onPages: (host, [limit]) => {
+      onRecords: (host, [limit]) => {
         if (limit === undefined) this.#limits.delete(host);
         else this.#limits.set(host, limit);
-        modules.onRaised();
+        deps.onRaised();
       },
     });
   }
 
   hasKey(host: PeerName): boolean {
-    return this.#modules.hasKey(host);
+    return this.#deps.hasKey(host);
   }
 
   /**
@@ -57,16 +57,16 @@ export class VersionLimits {
    */
   allows(host: PeerName, version: bigint): boolean {
     if (version <= this.#limitOf(host)) return true;
-    return host === this.#modules.self ? version <= MAX_SUPERSEDED_VERSION : !this.hasKey(host);
+    return host === this.#deps.self ? version <= MAX_SUPERSEDED_VERSION : !this.hasKey(host);
   }
 
   /** Raises the published local limit if necessary. Call this before announcing the version. */
   cover(version: bigint): void {
-    const { self, book } = this.#modules;
+    const { self, records: book } = this.#deps;
     if (version <= this.#limitOf(self)) return;
     const limit = version < MAX_VERSION - HEADROOM ? version + HEADROOM : MAX_VERSION;
     this.#limits.set(self, limit);
-    book.write(SUBJECT.versionLimit, 0, new ByteWriter().u64be(limit).finish());
+    book.publish(HOST_RECORD_TYPE.versionLimit, 0, new ByteWriter().u64be(limit).finish());
   }
 
   #limitOf(host: PeerName): bigint {

@@ -6,10 +6,10 @@ import { ATTACHMENT_PREFIX } from '../../api/cni.js';
 import type { AttachmentView } from '../../api/workloads.js';
 import { isContainerId } from '../../core/containers.js';
 import { type Ip, parseCidr } from '../../core/ip.js';
-import { isOwnPort, isWorkloadPort } from '../../host/linux/interface-names.js';
+import { isWeavePort, isWorkloadPort } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import { type Groups, isChosen } from './name-groups.js';
-import type { BridgeFacts, BridgePort } from './rule-tables.js';
+import { isSelfAssignedName, type RuleEvaluator } from './rule-evaluator.js';
+import type { AllowBridgeState, BridgePort } from './rule-tables.js';
 
 /**
  * How long a new port stays closed while waiting for its workload's names. After that, the workload
@@ -17,11 +17,11 @@ import type { BridgeFacts, BridgePort } from './rule-tables.js';
  */
 const NAME_TIMEOUT_MS = 30_000;
 
-export interface PortSources {
+export interface BridgePortSources {
   /** The interfaces that are attached to the bridge. */
   readonly links: readonly LinkState[];
   /** Workload IDs by port name. */
-  readonly holders: ReadonlyMap<string, string>;
+  readonly workloadIds: ReadonlyMap<string, string>;
   readonly addressesOf: (id: string, port: string) => readonly Ip[];
   readonly machines: readonly AttachmentView[];
   readonly portOf: (mac: string) => number | null;
@@ -51,17 +51,20 @@ export class BridgePorts {
   }
 
   /** Records that a workload's names have been registered, so that its ports can be opened. */
-  handleNamed(id: string, { links, holders }: Pick<PortSources, 'links' | 'holders'>): void {
+  handleNamed(
+    id: string,
+    { links, workloadIds: holders }: Pick<BridgePortSources, 'links' | 'workloadIds'>,
+  ): void {
     const own = links.filter((link) => workloadId(link, holders) === id);
     for (const { index } of own) this.#seenMs.set(index, -Infinity);
   }
 
-  look(
-    sources: PortSources,
-    groups: Groups,
+  identifyPorts(
+    sources: BridgePortSources,
+    groups: RuleEvaluator,
     nowMs: number,
-  ): Pick<BridgeFacts, 'ports' | 'machines'> {
-    const { links, holders, addressesOf } = sources;
+  ): Pick<AllowBridgeState, 'ports' | 'machines'> {
+    const { links, workloadIds: holders, addressesOf } = sources;
     this.#seenMs = new Map(links.map(({ index }) => [index, this.#seenMs.get(index) ?? nowMs]));
     const workloads = links
       .filter(({ name }) => isWorkloadPort(name))
@@ -75,7 +78,7 @@ export class BridgePorts {
         const addresses = addressesOf(workloadId(link, holders), name);
         return { index, kind: isNamed ? 'workload' : 'new', addresses, labels: [] };
       });
-    const foreign = links.filter(({ name }) => !isOwnPort(name));
+    const foreign = links.filter(({ name }) => !isWeavePort(name));
     const machines = this.#machines(sources, foreign, groups);
     const others = foreign.map(({ index }): BridgePort => {
       const behind = machines.filter(({ port }) => port === index);
@@ -85,7 +88,7 @@ export class BridgePorts {
     return { ports: [...workloads, ...others], machines };
   }
 
-  #machines(sources: PortSources, foreign: readonly LinkState[], groups: Groups) {
+  #machines(sources: BridgePortSources, foreign: readonly LinkState[], groups: RuleEvaluator) {
     const { machines, namesOf, isLocal } = sources;
     if (machines.length === 0) return [];
     const portOf = (nicMac: string): number | undefined =>
@@ -96,7 +99,7 @@ export class BridgePorts {
     // A VM can use any address, so ignore those that belong to a rule's source on another host.
     const remoteSources = groups.rules
       .flatMap(({ from }) => groups.entriesOf(from))
-      .filter((entry) => !isChosen(entry) && !isLocal(entry.origin));
+      .filter((entry) => !isSelfAssignedName(entry) && !isLocal(entry.origin));
     const taken = new Set(groups.addressesOf(remoteSources));
     return machines.map(({ mac, target, cidrs }) => ({
       port: this.#nicPorts.get(mac),
@@ -110,5 +113,7 @@ export class BridgePorts {
  * Returns the ID of the workload behind a port. The registry records only one port per container,
  * so fall back to the link alias for containers on several Docker networks.
  */
-const workloadId = ({ name, alias }: LinkState, holders: PortSources['holders']): string =>
-  holders.get(name) ?? (isContainerId(alias) ? alias : '');
+const workloadId = (
+  { name, alias }: LinkState,
+  holders: BridgePortSources['workloadIds'],
+): string => holders.get(name) ?? (isContainerId(alias) ? alias : '');

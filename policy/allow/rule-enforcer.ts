@@ -11,26 +11,26 @@ import { type Ip, parseCidr } from '../../core/ip.js';
 import { parseMac } from '../../core/mac.js';
 import { NameTable } from '../../dns/name-table.js';
 import { BridgeNetfilter } from '../../host/bridge/bridge-netfilter.js';
-import type { KeptRules } from '../../host/firewall/filter-writer.js';
-import { type Table, tableChange } from '../../host/firewall/table-change.js';
+import type { ManagedTables } from '../../host/firewall/firewall-writer.js';
+import { diffTablesScript, type NftTableSpec } from '../../host/firewall/table-change.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostModules } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-modules.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import { hostLabel } from '../../workloads/names/host-names.js';
+import { toDnsLabel } from '../../workloads/names/host-names.js';
 import type { NameService } from '../../workloads/names/name-service.js';
-import type { BookRunner } from '../../workloads/registry/book-runner.js';
 import { bridgePorts } from '../../workloads/registry/bridge-ports.js';
-import type { MachineService } from '../../workloads/vms/machine-service.js';
-import { machineId } from '../../workloads/vms/machines.js';
+import type { WorkloadRegistryRunner } from '../../workloads/registry/registry-runner.js';
+import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
+import type { VmService } from '../../workloads/vms/vm-service.js';
 import { LOG_GROUP } from '../compiler/render.js';
 import { DropWatch } from '../drop-watch.js';
-import { InheritedConnections } from '../flush-conntrack.js';
+import { ConntrackFlusher } from '../flush-conntrack.js';
 import { PACKET_COPY_BYTES } from '../parse-flow.js';
+import { BlockedFlows } from './blocked-flows.js';
 import { BridgePorts } from './bridge-ports.js';
-import { Groups, type Holder, type KnownNames } from './name-groups.js';
-import { Refusals } from './refusals.js';
 import { type AllowRule, shortName } from './rule.js';
-import { type BridgePort, RULE_TABLES, ruleTables } from './rule-tables.js';
+import { type KnownNames, RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
+import { type BridgePort, compileAllowTables, RULE_TABLES } from './rule-tables.js';
 
 /** Debounce delay for recompiling, because the names of many workloads often change together. */
 const DEBOUNCE_MS = 10;
@@ -45,43 +45,43 @@ export interface EnforcerOptions {
 
 export interface EnforcerDeps {
   readonly host: HostNetwork;
-  readonly hostModules: HostModules;
+  readonly hostDeps: HostDeps;
   readonly env: Env;
 }
 
 /** The sources of identity for the local host and its workloads and VMs. */
-export interface Residents {
+export interface LocalIdentities {
   readonly names: KnownNames & Pick<NameService, 'table' | 'onNamed'>;
-  readonly workloads: BookRunner['book'];
-  readonly machines: Pick<MachineService, 'list' | 'portOf'> | null;
+  readonly workloads: WorkloadRegistryRunner['registry'];
+  readonly machines: Pick<VmService, 'list' | 'portOf'> | null;
   readonly nickname: () => string;
 }
 
 export class RuleEnforcer {
-  readonly refusals = new Refusals();
+  readonly refusals = new BlockedFlows();
   readonly #options: EnforcerOptions;
   readonly #deps: EnforcerDeps;
-  readonly #ruleKeeper: KeptRules<readonly Table[]>;
+  readonly #ruleKeeper: ManagedTables<readonly NftTableSpec[]>;
   readonly #netfilter: BridgeNetfilter;
   readonly #ports: BridgePorts;
   readonly #drops: DropWatch;
-  readonly #inherited: InheritedConnections;
+  readonly #inherited: ConntrackFlusher;
   #rules: readonly AllowRule[];
   /** Null while the router is starting, during which all ports stay closed. */
-  #identities: Residents | null = null;
+  #identities: LocalIdentities | null = null;
   #lastPorts: readonly BridgePort[] = [];
   #lastSnapshot = '';
   #idleChecks = 0;
 
   constructor(options: EnforcerOptions, deps: EnforcerDeps, rules: readonly AllowRule[]) {
-    const { host, hostModules, env } = deps;
+    const { host, hostDeps, env } = deps;
     const { clock, log } = env;
     this.#options = options;
     this.#deps = deps;
     this.#rules = rules;
     this.#ports = new BridgePorts(this.#links());
-    this.#inherited = new InheritedConnections(env);
-    this.#netfilter = new BridgeNetfilter(options.bridge, hostModules);
+    this.#inherited = new ConntrackFlusher(env);
+    this.#netfilter = new BridgeNetfilter(options.bridge, hostDeps);
     this.#netfilter.check();
     this.#drops = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
       env,
@@ -89,16 +89,16 @@ export class RuleEnforcer {
         this.refusals.handlePacket(payload, prefix, this.#groups(), clock.nowMs()),
       onLost: () => {},
     });
-    this.#drops.take();
-    const compile = (): readonly Table[] => this.#compile();
+    this.#drops.poll();
+    const compile = (): readonly NftTableSpec[] => this.#compile();
     this.#ruleKeeper = host.filter.keep({
       tables: RULE_TABLES,
       gatherMs: DEBOUNCE_MS,
       rules: {
         start: compile,
         compile,
-        renderAll: (tables) => tableChange(null, tables),
-        renderChange: (before, after) => tableChange(before, after) || null,
+        renderAll: (tables) => diffTablesScript(null, tables),
+        renderChange: (before, after) => diffTablesScript(before, after) || null,
       },
       observer: {
         failed: ({ error }) => log.warn('failed to apply nftables rules; retrying', { error }),
@@ -111,9 +111,9 @@ export class RuleEnforcer {
 
   /** The reason why the rules are not fully enforced on this host, or null if they are. */
   get fault(): string | null {
-    const { fault } = this.#ruleKeeper;
+    const { lastError: fault } = this.#ruleKeeper;
     if (fault !== null) return `the kernel rejected the rules: ${errorText(fault)}`;
-    const cause = this.#netfilter.fault;
+    const cause = this.#netfilter.problem;
     return (
       cause &&
       `existing connections are not closed, and targets cannot receive UDP replies from workloads: ${cause}`
@@ -128,7 +128,7 @@ export class RuleEnforcer {
     this.#ruleKeeper.handleSynced();
   }
 
-  update(rules: readonly AllowRule[], identities: Residents | null): void {
+  update(rules: readonly AllowRule[], identities: LocalIdentities | null): void {
     this.#rules = rules;
     this.#identities = identities;
     this.#ruleKeeper.handleChange();
@@ -145,14 +145,14 @@ export class RuleEnforcer {
   /** Opens a workload's port after its names have been registered. */
   async admit(id: string): Promise<void> {
     const holders = this.#identities?.workloads.ports() ?? new Map();
-    this.#ports.handleNamed(id, { links: this.#links(), holders });
+    this.#ports.handleNamed(id, { links: this.#links(), workloadIds: holders });
     // Don't wait during startup, because startup itself may be blocked on this call.
     if (this.#ruleKeeper.phase === 'enforcing') await this.settle();
   }
 
   /** Polls for changes to the bridge ports and the host's identity. Call this twice a second. */
   check(): void {
-    this.#drops.take();
+    this.#drops.poll();
     this.#netfilter.check();
     const look = JSON.stringify([bridgePorts(this.#options.bridge), this.self(), this.fault]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
@@ -169,33 +169,33 @@ export class RuleEnforcer {
     this.#inherited.close();
   }
 
-  self(): Holder | null {
-    return this.#identities && selfOf(this.#deps, this.#identities);
+  self(): RuleSubject | null {
+    return this.#identities && localHostSubject(this.#deps, this.#identities);
   }
 
-  #groups(): Groups {
+  #groups(): RuleEvaluator {
     const names = this.#identities?.names ?? { table: new NameTable(), domain: '.' };
-    return new Groups(this.#rules, names, this.#deps.hostModules.twins);
+    return new RuleEvaluator(this.#rules, names, this.#deps.hostDeps.twins);
   }
 
   #links(): LinkState[] {
-    const { ip, netns } = this.#deps.hostModules;
+    const { ip, netns } = this.#deps.hostDeps;
     return ip.links(netns.host).filter(({ master }) => master === this.#options.bridge);
   }
 
-  #compile(): readonly Table[] {
-    const { host, hostModules, env } = this.#deps;
+  #compile(): readonly NftTableSpec[] {
+    const { host, hostDeps, env } = this.#deps;
     const [groups, identities] = [this.#groups(), this.#identities];
     const entriesOf = (id: string) => [...(identities?.names.table.entriesOfContainer(id) ?? [])];
     const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
     const requestedAddresses = (id: string): Ip[] =>
-      hostModules.twins
-        .completeTexts(identities?.workloads.wishOf(id)?.cidrs ?? [])
+      hostDeps.twins
+        .withDerivedStrings(identities?.workloads.getSpec(id)?.cidrs ?? [])
         .flatMap((cidr) => (cidr.startsWith('net:') ? [] : parseCidr(cidr).address));
-    const found = this.#ports.look(
+    const found = this.#ports.identifyPorts(
       {
         links: this.#links(),
-        holders: identities?.workloads.ports() ?? new Map(),
+        workloadIds: identities?.workloads.ports() ?? new Map(),
         addressesOf: (id, port) => [
           ...new Set([
             ...groups.addressesOf(entriesOf(id)),
@@ -206,7 +206,7 @@ export class RuleEnforcer {
         machines: identities?.machines?.list() ?? [],
         portOf: (mac) => identities?.machines?.portOf(parseMac(mac)) ?? null,
         namesOf: (mac) =>
-          entriesOf(machineId(parseMac(mac))).map(({ hostname }) =>
+          entriesOf(vmIdForMac(parseMac(mac))).map(({ hostname }) =>
             shortName(hostname, identities?.names.domain ?? '.'),
           ),
         isLocal: (origin) => origin === identities?.names.table.localPeer,
@@ -218,10 +218,15 @@ export class RuleEnforcer {
     // does not inherit them.
     const present = new Set(found.ports.map(({ index }) => index));
     const left = this.#lastPorts.flatMap((port) => (present.has(port.index) ? [] : port.addresses));
-    if (left.length > 0) this.#inherited.end(new Set(left));
+    if (left.length > 0) this.#inherited.flush(new Set(left));
     this.#lastPorts = found.ports;
-    const tracksBridge = this.#netfilter.fault === null;
-    return ruleTables(groups, { ...this.#options, ...found, self: this.self(), tracksBridge });
+    const tracksBridge = this.#netfilter.problem === null;
+    return compileAllowTables(groups, {
+      ...this.#options,
+      ...found,
+      self: this.self(),
+      tracksBridge,
+    });
   }
 }
 
@@ -229,8 +234,11 @@ export class RuleEnforcer {
  * Returns the local host's identity. Rules match the host by its nickname even before that name is
  * registered in DNS.
  */
-export function selfOf({ host, hostModules }: EnforcerDeps, { nickname }: Residents): Holder {
+export function localHostSubject(
+  { host, hostDeps }: EnforcerDeps,
+  { nickname }: LocalIdentities,
+): RuleSubject {
   const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
-  const addresses = hostModules.twins.complete(exposed).map(({ address }) => address);
-  return { addresses, labels: [hostLabel(nickname()) ?? ''] };
+  const addresses = hostDeps.twins.withDerived(exposed).map(({ address }) => address);
+  return { addresses, labels: [toDnsLabel(nickname()) ?? ''] };
 }

@@ -13,22 +13,22 @@ import { RequestError } from '../../core/errors.js';
 import { type Ip, parseCidr, toIp } from '../../core/ip.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { clip, printable } from '../../core/text.js';
+import { escapeUnprintable, truncateText } from '../../core/text.js';
 import { isLive, type NameEntry } from '../../dns/name-entry.js';
 import { deleteTables } from '../../host/firewall/table-change.js';
-import { SUBJECT } from '../../mesh/book/page.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import { Groups, type Holder } from './name-groups.js';
-import { type AllowRule, isName, parseRule, showRule } from './rule.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { type AllowRule, formatAllowRule, isNamedEndpoint, parseRule } from './rule.js';
 import {
   type EnforcerDeps,
   type EnforcerOptions,
-  type Residents,
+  type LocalIdentities,
+  localHostSubject,
   RuleEnforcer,
-  selfOf,
 } from './rule-enforcer.js';
+import { RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
 import { RULE_TABLES } from './rule-tables.js';
-import { type RuleRecord, rulesIn, SharedRules } from './shared-rules.js';
+import { activeRules, type RuleRecord, SharedRules } from './shared-rules.js';
 import type { AllowRulesState } from './state.js';
 import { incomingConnections } from './tcp-connections.js';
 
@@ -64,7 +64,7 @@ export class RuleService {
   #rules: readonly AllowRule[] = [];
   #network: Network | null = null;
   /** Null until `connect` is called, or if DNS is disabled. */
-  #identities: Residents | null = null;
+  #identities: LocalIdentities | null = null;
   #enforcer: RuleEnforcer | null = null;
   /** Serialises the starting and stopping of the enforcer. */
   #enforcerSync: Promise<void> = Promise.resolve();
@@ -81,33 +81,33 @@ export class RuleService {
    * forwarded. After a reboot, all ports start closed.
    */
   async start(): Promise<void> {
-    const { store, hostModules } = this.#deps;
-    const { nft, netns } = hostModules;
+    const { store, hostDeps } = this.#deps;
+    const { nft, netns } = hostDeps;
     const isRuleTable = ({ table }: { table: string }): boolean => table === RULE_TABLES[0].name;
     this.#hasTables = nft.listChains(netns.host).some(isRuleTable);
     const isFresh = !this.#hasTables;
-    this.#rules = rulesIn(store.state.rules);
+    this.#rules = activeRules(store.state.rules);
     await this.#syncEnforcer();
     if (isFresh) await this.#enforcer?.settle();
   }
 
   /** Subscribes to the mesh's rules and to local name changes. Call this before the mesh starts. */
-  connect(mesh: Mesh, identities: Residents | null, hasRemoteNames: () => boolean): void {
+  connect(mesh: Mesh, identities: LocalIdentities | null, hasRemoteNames: () => boolean): void {
     const { store } = this.#deps;
     const { clock, scheduler } = this.#deps.env;
-    const { book, topology } = mesh;
+    const { records: book, topology } = mesh;
     const self = topology.self.name;
     const shared = new SharedRules(store.state.rules, {
       self,
       book,
       rank: () =>
-        [...topology.peers.keys()].filter((one) => one < self && book.isAuthor(one)).length,
+        [...topology.peers.keys()].filter((one) => one < self && book.isOrigin(one)).length,
       wallMs: () => clock.wallMs(),
       onChange: (records) => this.#applyRecords(records),
     });
-    book.follow(SUBJECT.ruleFault, {
-      decode: (content) => printable(clip(fromUtf8(content), MAX_TEXT_CHARS)),
-      onPages: (host, [text]) =>
+    book.subscribe(HOST_RECORD_TYPE.ruleFault, {
+      decode: (content) => escapeUnprintable(truncateText(fromUtf8(content), MAX_TEXT_CHARS)),
+      onRecords: (host, [text]) =>
         text ? this.#remoteProblems.set(host, text) : this.#remoteProblems.delete(host),
     });
     this.#network = { mesh, shared, hasRemoteNames };
@@ -138,10 +138,12 @@ export class RuleService {
     const { store } = this.#deps;
     const { log } = this.#deps.env;
     store.update({ rules: [...records] });
-    const before = new Set(this.#rules.map(showRule));
-    this.#rules = rulesIn(records);
-    const added = this.#rules.map(showRule).filter((text) => !before.delete(text));
-    const [plus, minus] = [added, [...before]].map((all) => clip(all.join(', '), MAX_TEXT_CHARS));
+    const before = new Set(this.#rules.map(formatAllowRule));
+    this.#rules = activeRules(records);
+    const added = this.#rules.map(formatAllowRule).filter((text) => !before.delete(text));
+    const [plus, minus] = [added, [...before]].map((all) =>
+      truncateText(all.join(', '), MAX_TEXT_CHARS),
+    );
     if (plus || minus) log.info('allow rules changed', { added: plus, removed: minus });
     // If this fails, the next periodic check retries.
     this.#syncEnforcer().catch(() => {});
@@ -166,11 +168,11 @@ export class RuleService {
     const fault = this.#hasRules ? (this.#options.exemption ?? own ?? '') : '';
     if (fault === this.#publishedProblem) return;
     this.#publishedProblem = fault;
-    mesh.book.write(SUBJECT.ruleFault, 0, utf8(clip(fault, MAX_TEXT_CHARS)));
+    mesh.records.publish(HOST_RECORD_TYPE.ruleFault, 0, utf8(truncateText(fault, MAX_TEXT_CHARS)));
   }
 
   #syncEnforcer(): Promise<void> {
-    const { host, hostModules } = this.#deps;
+    const { host, hostDeps } = this.#deps;
     const { exemption, bridge } = this.#options;
     const work = async (): Promise<void> => {
       if (this.#isStopped) return;
@@ -185,7 +187,7 @@ export class RuleService {
         await last?.stop();
         await host.filter.apply(deleteTables(RULE_TABLES));
         const filter = { setBridge: bridge, filtersPackets: false };
-        if (exemption === null) hostModules.ip.change(hostModules.netns.host, [filter]);
+        if (exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
         this.#hasTables = false;
       }
     };
@@ -208,11 +210,11 @@ export class RuleService {
       );
     }
     const rule = parseRule(from, to, identities.names.domain);
-    const others = this.#rules.filter((one) => showRule(one) !== showRule(rule));
+    const others = this.#rules.filter((one) => formatAllowRule(one) !== formatAllowRule(rule));
     const before = this.#groups(identities);
     const after = this.#groups(identities, action === 'add' ? [...others, rule] : others);
     // Access is reduced by adding a target's first rule, or by removing any rule except its last.
-    const isNarrowed = (identity: Holder): boolean =>
+    const isNarrowed = (identity: RuleSubject): boolean =>
       after.targetsOf(identity).length > 0 &&
       (action === 'add'
         ? before.targetsOf(identity).length === 0
@@ -228,16 +230,16 @@ export class RuleService {
         throw new RequestError('rules-unsaved', text, 503);
       }
     }
-    const isOwn = selfOf(this.#deps, identities).labels.includes(rule.to);
+    const isOwn = localHostSubject(this.#deps, identities).labels.includes(rule.to);
     const unknown = [
-      ...(before.given(rule.from).size > 0 ? [] : [rule.from]),
+      ...(before.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
       ...(isOwn || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
     ];
     return {
       ...effect,
       target: rule.to,
-      rules: this.#rules.filter((one) => one.to === rule.to).map(showRule),
-      unknown: [...new Set(unknown)].filter(isName),
+      rules: this.#rules.filter((one) => one.to === rule.to).map(formatAllowRule),
+      unknown: [...new Set(unknown)].filter(isNamedEndpoint),
     };
   }
 
@@ -245,12 +247,16 @@ export class RuleService {
    * Determines which hosts a rule change restricts, and which incoming connections on this host it
    * cuts off.
    */
-  async #effect(isNarrowed: (identity: Holder) => boolean, after: Groups, identities: Residents) {
-    const { host, hostModules } = this.#deps;
+  async #effect(
+    isNarrowed: (identity: RuleSubject) => boolean,
+    after: RuleEvaluator,
+    identities: LocalIdentities,
+  ) {
+    const { host, hostDeps } = this.#deps;
     const { table } = identities.names;
-    const self = selfOf(this.#deps, identities);
-    const blockedConnections = (path: string | null, identity: Holder): string[] =>
-      (isNarrowed(identity) ? incomingConnections(path, hostModules.netns) : [])
+    const self = localHostSubject(this.#deps, identities);
+    const blockedConnections = (path: string | null, identity: RuleSubject): string[] =>
+      (isNarrowed(identity) ? incomingConnections(path, hostDeps.netns) : [])
         .filter(({ from, to }) => from !== to)
         // Skip connections that don't use the overlay, because the rules don't apply to them.
         .filter(({ from, to }) =>
@@ -258,8 +264,8 @@ export class RuleService {
             ? host.routes.overlayNetworkOf(from) !== null
             : identity.addresses.includes(to),
         )
-        .filter((one) => !after.judge(identity, { ...one, protocol: 'TCP' }).isAllowed)
-        .map(({ from, port }) => `${after.nameOf(from)} (port ${port})`);
+        .filter((one) => !after.evaluate(identity, { ...one, protocol: 'TCP' }).isAllowed)
+        .map(({ from, port }) => `${after.displayName(from)} (port ${port})`);
     const ofWorkloads = (await host.attachments()).flatMap(({ netnsPath, cidrs }) =>
       blockedConnections(netnsPath, {
         addresses: cidrs.map((cidr) => parseCidr(cidr).address),
@@ -269,11 +275,11 @@ export class RuleService {
     const others = hostEntries(identities)
       .filter(({ origin }) => origin !== table.localPeer)
       .filter(({ data }) => isNarrowed({ addresses: [data as Ip], labels: [] }))
-      .map(({ data }) => ({ name: after.nameOf(data as Ip), isThisHost: false }));
+      .map(({ data }) => ({ name: after.displayName(data as Ip), isThisHost: false }));
     const own = isNarrowed(self) ? [{ name: identities.nickname(), isThisHost: true }] : [];
     return {
       cutOff: [...new Set([...blockedConnections(null, self), ...ofWorkloads])],
-      closedHosts: [...own, ...others],
+      restrictedHosts: [...own, ...others],
     };
   }
 
@@ -294,51 +300,54 @@ export class RuleService {
     const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
     const { number, protocol } = parsePort(port);
     const attempt = { from: source, protocol, port: number ?? 0 };
-    const { rules, allowing, isAllowed } = groups.judge(groups.holderOf(target), attempt);
-    const name = groups.nameOf(target);
+    const { rules, allowing, isAllowed } = groups.evaluate(groups.subjectAt(target), attempt);
+    const name = groups.displayName(target);
     const service = `${protocol.toLowerCase()}/${number}`;
     const lines =
       allowing !== undefined
-        ? [`allowed by the rule ${showRule(allowing)}`]
+        ? [`allowed by the rule ${formatAllowRule(allowing)}`]
         : isAllowed
           ? [`${name} has no rules, so it accepts all traffic`]
-          : [`${service} is refused: ${name} accepts only`, ...rules.map(showRule)];
+          : [`${service} is refused: ${name} accepts only`, ...rules.map(formatAllowRule)];
     const unenforced = this.report()?.Unenforced ?? [];
     if (!isAllowed && unenforced.length > 0)
       lines.push(`not enforced on: ${unenforced.join(', ')}`);
     return { allowed: isAllowed, lines };
   }
 
-  #addressOf(end: string, identities: Residents): Ip {
+  #addressOf(end: string, identities: LocalIdentities): Ip {
     const host = hostEntries(identities).find(({ origin }) => formatPeerName(origin) === end);
     const address = toIp(host?.data ?? end);
     if (address !== null) return address;
-    throw new RequestError('endpoint-invalid', `${clip(end, 100)} has no name on the overlay`);
+    throw new RequestError(
+      'endpoint-invalid',
+      `${truncateText(end, 100)} has no name on the overlay`,
+    );
   }
 
   /** Builds the rules section of the status report. Returns null if there are no rules. */
   report(): ReportRules | null {
     if (this.#network === null || !this.#hasRules) return null;
-    const { book, topology } = this.#network.mesh;
+    const { records: book, topology } = this.#network.mesh;
     const unenforced = [...topology.peers].flatMap(([name, { nickname }]) => {
       const published =
         name === topology.self.name ? this.#publishedProblem : this.#remoteProblems.get(name);
-      const fault = book.isAuthor(name) ? published : 'Weave Net 2';
+      const fault = book.isOrigin(name) ? published : 'Weave Net 2';
       return fault ? `${nickname} (${fault})` : [];
     });
     return {
-      Rules: this.#rules.map(showRule),
+      Rules: this.#rules.map(formatAllowRule),
       Unenforced: unenforced.sort(),
-      Refused: this.#enforcer?.refusals.list(this.#deps.env.clock.nowMs()) ?? [],
+      Denied: this.#enforcer?.refusals.list(this.#deps.env.clock.nowMs()) ?? [],
     };
   }
 
-  #groups({ names }: Residents, rules = this.#rules): Groups {
-    return new Groups(rules, names, this.#deps.hostModules.twins);
+  #groups({ names }: LocalIdentities, rules = this.#rules): RuleEvaluator {
+    return new RuleEvaluator(rules, names, this.#deps.hostDeps.twins);
   }
 }
 
-const hostEntries = ({ names }: Residents): NameEntry[] =>
+const hostEntries = ({ names }: LocalIdentities): NameEntry[] =>
   [...names.table.all()].filter(
     (entry) => entry.containerId === HOST_IDENT && entry.type === 'A' && isLive(entry),
   );

@@ -14,23 +14,23 @@
  * spoof a request from the target and have its own packets pass as replies.
  */
 import { INTERFACE_PREFIX, RULE_TABLE } from '../../api/host-resources.js';
-import { type Cidr, FAMILIES, type Family, familyOf, formatCidr, type Ip } from '../../core/ip.js';
-import type { Table } from '../../host/firewall/table-change.js';
+import { type Cidr, FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
+import type { NftTableSpec } from '../../host/firewall/table-change.js';
 import { HOST_PORT_GROUP, HOST_PORT_PREFIX } from '../../host/linux/interface-names.js';
-import { digest } from '../compiler/policy-rules.js';
-import { bodyOf, LOG_GROUP } from '../compiler/render.js';
+import { nftNameHash } from '../compiler/policy-rules.js';
+import { LOG_GROUP, renderChainRules } from '../compiler/render.js';
 import type { Rule } from '../compiler/ruleset.js';
-import { type Groups, type Holder, isChosen } from './name-groups.js';
-import { type AllowRule, ANY, isName } from './rule.js';
+import { type AllowRule, ANY, isNamedEndpoint } from './rule.js';
+import { isSelfAssignedName, type RuleEvaluator, type RuleSubject } from './rule-evaluator.js';
 
 export const RULE_TABLES = [
   { family: 'inet', name: RULE_TABLE },
   { family: 'bridge', name: RULE_TABLE },
 ] as const;
 /** The log prefix for packets with a spoofed source address. */
-export const FORGED = 'forged';
+export const SPOOFED_LOG_PREFIX = 'forged';
 
-export interface BridgePort extends Holder {
+export interface BridgePort extends RuleSubject {
   /** The interface index. Unlike the interface name, it is not reused. */
   readonly index: number;
   /**
@@ -40,13 +40,13 @@ export interface BridgePort extends Holder {
   readonly kind: 'workload' | 'new' | 'foreign';
 }
 
-export interface BridgeFacts {
+export interface AllowBridgeState {
   readonly bridge: string;
   /** The local host's identity, or null while the router is starting. */
-  readonly self: Holder | null;
+  readonly self: RuleSubject | null;
   readonly ports: readonly BridgePort[];
   /** The VMs that have an address from this host, including VMs that are shut down. */
-  readonly machines: readonly Holder[];
+  readonly machines: readonly RuleSubject[];
   /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
   readonly dnsPort: number | null;
   /** Whether bridged packets pass through conntrack. */
@@ -80,28 +80,31 @@ const ipKeyword = (family: Family): string => (family === 4 ? 'ip' : 'ip6');
 /** Generates one nftables rule for each IP family. */
 const perFamily = (rule: (ip: string, family: Family) => string): string[] =>
   FAMILIES.map((family) => rule(ipKeyword(family), family));
-const shortHash = (end: string): string => digest(end).slice(0, 12);
+const shortHash = (end: string): string => nftNameHash(end).slice(0, 12);
 
-type Sets = Table['sets'];
-type Chains = Table['chains'];
+type Sets = NftTableSpec['sets'];
+type Chains = NftTableSpec['chains'];
 
 function addressSets(name: string, all: Iterable<Ip>): Sets {
   const addresses = [...all];
   return Object.fromEntries(
     FAMILIES.map((family) => [
       `${name}${family}`,
-      { type: `ipv${family}_addr`, elements: addresses.filter((one) => familyOf(one) === family) },
+      { type: `ipv${family}_addr`, elements: addresses.filter((one) => ipFamily(one) === family) },
     ]),
   );
 }
 
-export function ruleTables(groups: Groups, state: BridgeFacts): readonly Table[] {
-  const sources = [...new Set(groups.rules.map(({ from }) => from))].filter(isName);
-  const sourceAddresses = sources.flatMap((name) => [...groups.given(name)]);
+export function compileAllowTables(
+  groups: RuleEvaluator,
+  state: AllowBridgeState,
+): readonly NftTableSpec[] {
+  const sources = [...new Set(groups.rules.map(({ from }) => from))].filter(isNamedEndpoint);
+  const sourceAddresses = sources.flatMap((name) => [...groups.trustedAddresses(name)]);
   const protectedPorts = state.ports.filter((port) => groups.targetsOf(port).length > 0);
   const protectedHost =
     state.self !== null && groups.targetsOf(state.self).length > 0 ? [state.self] : [];
-  const namedTargets = groups.targets.filter(isName).map((to) => ({
+  const namedTargets = groups.targets.filter(isNamedEndpoint).map((to) => ({
     to,
     addresses: addressesOfTarget(to, groups, state),
   }));
@@ -114,7 +117,9 @@ export function ruleTables(groups: Groups, state: BridgeFacts): readonly Table[]
       'targets',
       namedTargets.flatMap(({ addresses }) => addresses),
     ),
-    ...sources.map((name) => addressSets(`from-${shortHash(name)}-`, groups.given(name))),
+    ...sources.map((name) =>
+      addressSets(`from-${shortHash(name)}-`, groups.trustedAddresses(name)),
+    ),
     ...namedTargets.map(({ to, addresses }) => addressSets(`to-${shortHash(to)}-`, addresses)),
   );
   const chains = sharedChains(groups);
@@ -128,32 +133,38 @@ export function ruleTables(groups: Groups, state: BridgeFacts): readonly Table[]
  * Returns all addresses of a rule's target. VMs on other hosts are included, because they may
  * migrate here at any time.
  */
-function addressesOfTarget(to: string, groups: Groups, { machines }: BridgeFacts): Ip[] {
+function addressesOfTarget(
+  to: string,
+  groups: RuleEvaluator,
+  { machines }: AllowBridgeState,
+): Ip[] {
   const isHere = (address: Ip): boolean => machines.some((one) => one.addresses.includes(address));
   return [
-    ...groups.given(to),
-    ...groups.addressesOf(groups.entriesOf(to).filter(isChosen)).filter((one) => !isHere(one)),
+    ...groups.trustedAddresses(to),
+    ...groups
+      .addressesOf(groups.entriesOf(to).filter(isSelfAssignedName))
+      .filter((one) => !isHere(one)),
     ...machines.flatMap(({ labels, addresses }) => (labels.includes(to) ? addresses : [])),
   ];
 }
 
 const matchNetwork = (network: Cidr): string =>
-  `${ipKeyword(familyOf(network.address))} daddr ${formatCidr(network)}`;
+  `${ipKeyword(ipFamily(network.address))} daddr ${formatCidr(network)}`;
 
 /**
  * Builds the chains that both tables use: an allow chain for each target, and dispatch by
  * destination address for targets without their own port.
  */
-function sharedChains(groups: Groups): Chains {
+function sharedChains(groups: RuleEvaluator): Chains {
   const allowing = groups.targets.map((to) => {
     const rules = groups.rules
       .filter((one) => one.to === to)
       .flatMap((one) => compile(one, groups));
     const chain = { kind: 'policy', direction: 'ingress', policy: to, rules } as const;
-    return [`allow-${shortHash(to)}`, { rules: bodyOf(chain) }];
+    return [`allow-${shortHash(to)}`, { rules: renderChainRules(chain) }];
   });
   const matchesOf = (to: string): string[] =>
-    isName(to)
+    isNamedEndpoint(to)
       ? perFamily((ip, family) => `${ip} daddr @to-${shortHash(to)}-${family}`)
       : groups.networksOf(to).map(matchNetwork);
   const addressed = groups.targets.flatMap((to) =>
@@ -166,24 +177,24 @@ function sharedChains(groups: Groups): Chains {
     // Don't log dropped broadcast or multicast packets, because they were not addressed to the
     // target.
     refuse: { rules: [`meta pkttype != 1-2 ${LOG}`, 'drop'] },
-    forged: { rules: [`${LOG} prefix "${FORGED}"`, 'drop'] },
+    forged: { rules: [`${LOG} prefix "${SPOOFED_LOG_PREFIX}"`, 'drop'] },
   };
 }
 
-const toTargets = (groups: Groups): string[] => [
+const toTargets = (groups: RuleEvaluator): string[] => [
   ...perFamily((ip, family) => `${ip} daddr @targets${family}`),
   ...groups.targets.flatMap((to) => groups.networksOf(to).map(matchNetwork)),
 ];
 
 /** Converts an allow rule into the rule format of the NetworkPolicy compiler. */
-function compile({ from, ports }: AllowRule, groups: Groups): Rule[] {
+function compile({ from, ports }: AllowRule, groups: RuleEvaluator): Rule[] {
   const rest = {
     protocol: ports?.protocol ?? null,
     ports: ports && [[ports.first, ports.last] as const],
     endpoints: null,
   };
   if (from === ANY) return [{ family: null, peer: null, ...rest }];
-  if (isName(from)) {
+  if (isNamedEndpoint(from)) {
     const setOf = (family: Family): string => `from-${shortHash(from)}-${family}`;
     return FAMILIES.map((family) => ({
       family,
@@ -193,7 +204,7 @@ function compile({ from, ports }: AllowRule, groups: Groups): Rule[] {
   }
   return groups.networksOf(from).map((cidr) => {
     const peer = { kind: 'block', cidr, except: [], exceptNodes: null } as const;
-    return { family: familyOf(cidr.address), peer, ...rest };
+    return { family: ipFamily(cidr.address), peer, ...rest };
   });
 }
 
@@ -203,7 +214,7 @@ const filterRules = (targets: readonly string[]): string[] => [
   'goto refuse',
 ];
 
-function hostTable(groups: Groups, state: BridgeFacts, sets: Sets, chains: Chains) {
+function hostTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, chains: Chains) {
   const { bridge, self, dnsPort } = state;
   const [from, to] = [`iifname "${bridge}"`, `oifname "${bridge}"`];
   const [notFrom, notTo] = [`iifname != "${bridge}"`, `oifname != "${bridge}"`];
@@ -280,7 +291,7 @@ function hostTable(groups: Groups, state: BridgeFacts, sets: Sets, chains: Chain
   };
 }
 
-function portTable(groups: Groups, state: BridgeFacts, sets: Sets, chains: Chains) {
+function portTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, chains: Chains) {
   const { ports, self, tracksBridge } = state;
   const known = ports.filter(({ kind }) => kind !== 'new');
   const filterChains: Record<string, { rules: readonly string[] }> = {};
@@ -295,7 +306,7 @@ function portTable(groups: Groups, state: BridgeFacts, sets: Sets, chains: Chain
   const verdicts = known.map((port) => `${port.index} : ${verdictOf(port)}`);
   const own = FAMILIES.map((family) => {
     const elements = ports.flatMap(({ index, addresses }) =>
-      addresses.filter((one) => familyOf(one) === family).map((one) => `${index} . ${one}`),
+      addresses.filter((one) => ipFamily(one) === family).map((one) => `${index} . ${one}`),
     );
     return [`own${family}`, { type: `iface_index . ipv${family}_addr`, elements }];
   });

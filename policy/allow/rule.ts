@@ -2,10 +2,10 @@
  * Parses and formats `weave allow` rules. Rules are stored and replicated in their canonical text
  * form.
  */
-import { parseHostName, ROOT } from '../../core/domain-name.js';
+import { parseHostName, ROOT_DOMAIN } from '../../core/domain-name.js';
 import { RequestError } from '../../core/errors.js';
-import { hasMachines } from '../../core/host-cidr.js';
-import { bitsOf, type Cidr, formatCidr, networkOf, parseCidr, toIp } from '../../core/ip.js';
+import { isUnicastNetwork } from '../../core/host-cidr.js';
+import { addressBits, type Cidr, formatCidr, networkOf, parseCidr, toIp } from '../../core/ip.js';
 import { canParse, excerpt } from '../../core/text.js';
 import type { Protocol } from '../compiler/objects.js';
 
@@ -31,11 +31,11 @@ export interface AllowRule {
 
 const invalid = (text: string): RequestError => new RequestError('rule-invalid', text);
 
-export const isName = (endpoint: string): boolean =>
+export const isNamedEndpoint = (endpoint: string): boolean =>
   !endpoint.includes('/') && endpoint !== ANY && endpoint !== NOBODY;
 
 /** Parses a rule's source or target as a CIDR. Returns null if it is a name. */
-export const networkIn = (endpoint: string): Cidr | null =>
+export const parseEndpointCidr = (endpoint: string): Cidr | null =>
   endpoint.includes('/') ? parseCidr(endpoint) : null;
 
 /**
@@ -45,7 +45,7 @@ export const networkIn = (endpoint: string): Cidr | null =>
  * @param domain The network's DNS domain, which is stripped from names.
  * @throws {RequestError} `rule-invalid`
  */
-export function parseRule(source: string, target: string, domain = ROOT): AllowRule {
+export function parseRule(source: string, target: string, domain = ROOT_DOMAIN): AllowRule {
   const [, host = target, port] =
     /^\[(.*)\](?::(.*))?$/.exec(target) ?? /^([^:]*):([^:]*)$/.exec(target) ?? [];
   const [from, to] = [parseRuleEndpoint(source, domain), parseRuleEndpoint(host, domain)];
@@ -62,10 +62,11 @@ export function parseRule(source: string, target: string, domain = ROOT): AllowR
 
 function parseRuleEndpoint(text: string, domain: string): string {
   const ip = toIp(text);
-  const cidr = ip === null ? text : `${ip}/${bitsOf(ip)}`;
+  const cidr = ip === null ? text : `${ip}/${addressBits(ip)}`;
   if (cidr.includes('/') && canParse(parseCidr)(cidr)) {
     const network = networkOf(parseCidr(cidr));
-    if (!hasMachines(network)) throw invalid(`${text} is not a valid unicast address or network`);
+    if (!isUnicastNetwork(network))
+      throw invalid(`${text} is not a valid unicast address or network`);
     if (network.prefixLength > 0) return formatCidr(network);
     throw invalid(
       `${text} matches every address; use "${ANY}" as the source, or specify a smaller network`,
@@ -84,7 +85,7 @@ function parseRuleEndpoint(text: string, domain: string): string {
  * canonical form.
  */
 export function shortName(name: string, domain: string): string {
-  const full = name.toLowerCase().replace(/\.?$/, ROOT);
+  const full = name.toLowerCase().replace(/\.?$/, ROOT_DOMAIN);
   return full.slice(0, full.endsWith(`.${domain}`) ? -domain.length - 1 : -1);
 }
 
@@ -102,16 +103,16 @@ const formatPortRange = ({ first, last }: NonNullable<AllowRule['ports']>): stri
   first === last ? `${first}` : `${first}-${last}`;
 
 /** Returns a rule's canonical text, such as `web [db]:5432/TCP`. Equal rules have the same text. */
-export const ruleText = ({ from, to, ports }: AllowRule): string =>
+export const canonicalRuleText = ({ from, to, ports }: AllowRule): string =>
   `${from} [${to}]${ports === null ? '' : `:${formatPortRange(ports)}/${ports.protocol}`}`;
 
 /** Parses a rule's canonical text. Returns null if the text is invalid or not canonical. */
-export function ruleOf(text: string): AllowRule | null {
+export function parseCanonicalRule(text: string): AllowRule | null {
   const [source = '', target = ''] = text.split(' ');
   const rule = canParse(() => parseRule(source, target))(text) ? parseRule(source, target) : null;
-  return rule !== null && ruleText(rule) === text ? rule : null;
+  return rule !== null && canonicalRuleText(rule) === text ? rule : null;
 }
 
 /** Formats a rule for display, such as `web -> db tcp/5432`. */
-export const showRule = ({ from, to, ports }: AllowRule): string =>
+export const formatAllowRule = ({ from, to, ports }: AllowRule): string =>
   `${from} -> ${to}${ports === null ? '' : ` ${ports.protocol.toLowerCase()}/${formatPortRange(ports)}`}`;

@@ -12,8 +12,8 @@
 import { ByteReader, ByteWriter, equalBytes, fromUtf8, utf8 } from '../../core/bytes.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { type PageBook, SUBJECT } from '../../mesh/book/page.js';
-import { type AllowRule, ruleOf, ruleText } from './rule.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
+import { type AllowRule, canonicalRuleText, parseCanonicalRule } from './rule.js';
 
 export interface RuleRecord {
   /** The rule's canonical text. */
@@ -45,7 +45,7 @@ const REPUBLISH_STEP_MS = 2000;
 
 export interface SharedRulesDeps {
   readonly self: PeerName;
-  readonly book: Pick<PageBook, 'follow' | 'write'>;
+  readonly book: Pick<RecordPubSub, 'subscribe' | 'publish'>;
   /** Returns the number of connected v3 peers whose peer name is lower than ours. */
   readonly rank: () => number;
   readonly wallMs: () => number;
@@ -73,10 +73,10 @@ export class SharedRules {
 
   constructor(stored: readonly RuleRecord[], deps: SharedRulesDeps) {
     this.#deps = deps;
-    this.#merge(stored.filter(({ text }) => ruleOf(text) !== null));
-    deps.book.follow(SUBJECT.rules, {
+    this.#merge(stored.filter(({ text }) => parseCanonicalRule(text) !== null));
+    deps.book.subscribe(HOST_RECORD_TYPE.rules, {
       decode: decodeBatch,
-      onPages: (host, pages) => {
+      onRecords: (host, pages) => {
         if (pages.length === 0) this.#remoteRecords.delete(host);
         else this.#remoteRecords.set(host, pages.flatMap(({ known }) => known).slice(-MAX_RECORDS));
         if (pages.some(({ hasNewer }) => hasNewer)) this.#newerHosts.add(host);
@@ -101,12 +101,12 @@ export class SharedRules {
    * @throws {RequestError} `rule-unknown`, `too-many-rules`
    */
   set(rule: AllowRule, isOn: boolean): void {
-    const text = ruleText(rule);
+    const text = canonicalRuleText(rule);
     const known = this.#records.get(text);
     if (!isOn && known?.isOn !== true) {
       throw new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");
     }
-    if (isOn && known?.isOn !== true && rulesIn(this.#records.values()).length >= MAX_RULES) {
+    if (isOn && known?.isOn !== true && activeRules(this.#records.values()).length >= MAX_RULES) {
       const advice = 'give workloads a common name, and write one rule for it';
       throw new RequestError(
         'too-many-rules',
@@ -183,20 +183,22 @@ export class SharedRules {
     const before = this.#batches;
     const length = Math.max(Math.ceil(own.length / RULES_PER_BATCH), before.length);
     this.#batches = Array.from({ length }, (_, number) =>
-      encodeRecords(own.slice(number * RULES_PER_BATCH, (number + 1) * RULES_PER_BATCH)),
+      encodeRuleRecords(own.slice(number * RULES_PER_BATCH, (number + 1) * RULES_PER_BATCH)),
     );
     for (const [number, page] of this.#batches.entries()) {
       const isSame = number < before.length && equalBytes(page, before[number] as Uint8Array);
-      if (!isSame) this.#deps.book.write(SUBJECT.rules, number, page);
+      if (!isSame) this.#deps.book.publish(HOST_RECORD_TYPE.rules, number, page);
     }
   }
 }
 
 /** Returns the active rules in the given records, sorted by target. */
-export const rulesIn = (records: Iterable<RuleRecord>): AllowRule[] =>
+export const activeRules = (records: Iterable<RuleRecord>): AllowRule[] =>
   [...records]
-    .flatMap(({ text, isOn }) => (isOn ? (ruleOf(text) ?? []) : []))
-    .sort((a, b) => (`${a.to} ${ruleText(a)}` < `${b.to} ${ruleText(b)}` ? -1 : 1));
+    .flatMap(({ text, isOn }) => (isOn ? (parseCanonicalRule(text) ?? []) : []))
+    .sort((a, b) =>
+      `${a.to} ${canonicalRuleText(a)}` < `${b.to} ${canonicalRuleText(b)}` ? -1 : 1,
+    );
 
 const isNewer = (a: RuleRecord, b: RuleRecord): boolean =>
   a.edition === b.edition ? b.isOn && !a.isOn : a.edition > b.edition;
@@ -210,7 +212,7 @@ const byRetentionPriority = (a: RuleRecord, b: RuleRecord): number =>
   (a.isOn ? a.edition - b.edition : b.edition - a.edition) ||
   (a.text < b.text ? -1 : 1);
 
-export function encodeRecords(records: readonly RuleRecord[]): Uint8Array {
+export function encodeRuleRecords(records: readonly RuleRecord[]): Uint8Array {
   const writer = new ByteWriter();
   for (const { text, edition, isOn } of records) {
     writer.u48be(edition).u8(Number(isOn)).u8(text.length).bytes(utf8(text));
@@ -219,8 +221,8 @@ export function encodeRecords(records: readonly RuleRecord[]): Uint8Array {
 }
 
 function decodeBatch(content: Uint8Array): { known: RuleRecord[]; hasNewer: boolean } {
-  const records = decodeRecords(content);
-  const known = new Set(records.filter(({ text }) => ruleOf(text) !== null));
+  const records = decodeRuleRecords(content);
+  const known = new Set(records.filter(({ text }) => parseCanonicalRule(text) !== null));
   return { known: [...known], hasNewer: records.some((one) => one.isOn && !known.has(one)) };
 }
 
@@ -228,7 +230,7 @@ function decodeBatch(content: Uint8Array): { known: RuleRecord[]; hasNewer: bool
  * Decodes a batch of rule records.
  * @throws {DecodeError} If the data is malformed or has too many records.
  */
-export function decodeRecords(content: Uint8Array): RuleRecord[] {
+export function decodeRuleRecords(content: Uint8Array): RuleRecord[] {
   const reader = new ByteReader(content);
   const records: RuleRecord[] = [];
   for (let count = 1; reader.remaining > 0; count++) {

@@ -12,22 +12,22 @@
  */
 import type { Ip } from '../../core/ip.js';
 import {
-  keyOf,
   type Namespace,
   type Node,
+  namespacedName,
   type Pod,
   type PodPort,
   type Policy,
 } from './objects.js';
 
-export interface Objects {
+export interface ClusterObjectTypes {
   readonly pods: Pod;
   readonly namespaces: Namespace;
   readonly nodes: Node;
   readonly policies: Policy;
 }
 
-export type Kind = keyof Objects;
+export type ClusterObjectKind = keyof ClusterObjectTypes;
 
 interface Named {
   readonly namespace?: string;
@@ -43,18 +43,18 @@ interface Named {
  */
 const MAX_GONE_POLICIES = 1000;
 
-const key = ({ namespace = '', name }: Named): string => keyOf({ namespace, name });
+const key = ({ namespace = '', name }: Named): string => namespacedName({ namespace, name });
 
 /** The pods and policies in one namespace. */
-export interface Content {
+export interface NamespaceContent {
   readonly pods: ReadonlyMap<string, Pod>;
   readonly policies: ReadonlyMap<string, Policy>;
   /** A counter that increases whenever a pod or policy in the namespace changes. */
   readonly revision: number;
 }
 
-export class Cluster {
-  readonly #objects: { readonly [K in Kind]: Map<string, Objects[K]> } = {
+export class ClusterState {
+  readonly #objects: { readonly [K in ClusterObjectKind]: Map<string, ClusterObjectTypes[K]> } = {
     pods: new Map(),
     namespaces: new Map(),
     nodes: new Map(),
@@ -103,7 +103,7 @@ export class Cluster {
    * Pods and policies by namespace name. This includes namespaces whose Namespace object has not
    * been received.
    */
-  get contents(): ReadonlyMap<string, Content> {
+  get contents(): ReadonlyMap<string, NamespaceContent> {
     return this.#contents;
   }
 
@@ -153,8 +153,8 @@ export class Cluster {
   }
 
   /** Replaces all objects of one kind with the result of a list. */
-  replaceAll<K extends Kind>(kind: K, objects: Iterable<Objects[K]>): void {
-    const all: Map<string, Objects[K]> = this.#objects[kind];
+  replaceAll<K extends ClusterObjectKind>(kind: K, objects: Iterable<ClusterObjectTypes[K]>): void {
+    const all: Map<string, ClusterObjectTypes[K]> = this.#objects[kind];
     const [before, pods] = [[...all.values()], [...this.#apiPods.values()]];
     for (const object of before) this.#remove(kind, object);
     for (const object of objects) this.#put(kind, object);
@@ -172,7 +172,7 @@ export class Cluster {
    * Adds or updates an object. Returns false for a node update that changes nothing, which is
    * common because nodes report their status frequently.
    */
-  set<K extends Kind>(kind: K, object: Objects[K]): boolean {
+  set<K extends ClusterObjectKind>(kind: K, object: ClusterObjectTypes[K]): boolean {
     const known: Named | undefined = this.#objects[kind].get(key(object));
     if (kind === 'nodes' && JSON.stringify(known) === JSON.stringify(object)) return false;
     const before = kind === 'pods' ? this.#apiPods.get(key(object)) : undefined;
@@ -182,7 +182,7 @@ export class Cluster {
     return true;
   }
 
-  #put<K extends Kind>(kind: K, object: Objects[K]): void {
+  #put<K extends ClusterObjectKind>(kind: K, object: ClusterObjectTypes[K]): void {
     if (kind !== 'pods') {
       this.#store(kind, object);
       return;
@@ -227,7 +227,7 @@ export class Cluster {
   }
 
   #isNamespaceTerminating(policy: Policy): boolean {
-    return this.#namespaceOf(policy)?.isEnding === true;
+    return this.#namespaceOf(policy)?.isTerminating === true;
   }
 
   #namespaceOf({ namespace }: Policy): Namespace | undefined {
@@ -243,7 +243,7 @@ export class Cluster {
   #reconcileDeletedPolicies(): void {
     for (const [policy, version] of this.#gonePolicies) {
       const namespace = this.#namespaceOf(policy);
-      if (namespace?.isEnding !== true) continue;
+      if (namespace?.isTerminating !== true) continue;
       this.#gonePolicies.delete(policy);
       if (version > namespace.version) this.#keepPolicy(policy);
     }
@@ -259,7 +259,7 @@ export class Cluster {
     if (apiPod.finished && !this.#hasPort(apiPod)) return apiPod;
     const pod = apiPod.finished ? { ...apiPod, finished: false } : apiPod;
     const { byPod, byAddress } = this.#ports;
-    const named = byPod.get(pod.runtimeUid) ?? byPod.get(keyOf(pod));
+    const named = byPod.get(pod.runtimeUid) ?? byPod.get(namespacedName(pod));
     const ownerOf = (address: Ip): PodPort | undefined => byAddress.get(address);
     const unnamed = pod.addresses.flatMap((address) => ownerOf(address) ?? []);
     const interfaces = named ?? unnamed.filter((port) => port.pod === '');
@@ -272,8 +272,8 @@ export class Cluster {
     return { ...pod, addresses: [...addresses], interfaces };
   }
 
-  #store<K extends Kind>(kind: K, object: Objects[K]): void {
-    const all: Map<string, Objects[K]> = this.#objects[kind];
+  #store<K extends ClusterObjectKind>(kind: K, object: ClusterObjectTypes[K]): void {
+    const all: Map<string, ClusterObjectTypes[K]> = this.#objects[kind];
     all.set(key(object), object);
     this.#contentFor(kind, object)?.set(key(object), object);
   }
@@ -282,7 +282,7 @@ export class Cluster {
    * Deletes an object. Returns false if it is unknown, or has been replaced by an object with a
    * different UID.
    */
-  delete(kind: Kind, object: Named): boolean {
+  delete(kind: ClusterObjectKind, object: Named): boolean {
     const all: Map<string, Named> = this.#objects[kind];
     const known = all.get(key(object));
     if (known === undefined) return false;
@@ -295,7 +295,7 @@ export class Cluster {
     return true;
   }
 
-  #remove(kind: Kind, object: Named): void {
+  #remove(kind: ClusterObjectKind, object: Named): void {
     this.#objects[kind].delete(key(object));
     if (kind === 'pods') this.#apiPods.delete(key(object));
     if (kind === 'pods') this.#deletedPods.delete(key(object));
@@ -309,7 +309,7 @@ export class Cluster {
    * Bumps the revision for an object that is about to change. Returns the per-namespace map that
    * holds it, or null for a cluster-scoped object.
    */
-  #contentFor(kind: Kind, { namespace = '' }: Named): Map<string, Named> | null {
+  #contentFor(kind: ClusterObjectKind, { namespace = '' }: Named): Map<string, Named> | null {
     this.#lastRevision += 1;
     if (kind === 'namespaces') {
       this.#namespacesRevision = this.#lastRevision;

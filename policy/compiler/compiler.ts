@@ -7,17 +7,17 @@
  * keep their object identity, which lets render.ts skip them.
  * Source: networking.k8s.io/v1; docs/reference/network-policy.md 8.
  */
-import { FAMILIES, type Family, familyOf, type Ip } from '../../core/ip.js';
-import type { Cluster, Content } from './cluster.js';
+import { FAMILIES, type Family, type Ip, ipFamily } from '../../core/ip.js';
+import type { ClusterState, NamespaceContent } from './cluster.js';
 import {
-  hasPolicies,
+  isSubjectToPolicies,
+  type LabelSelector,
   type Pod,
   type PodPort,
   type Policy,
-  type Selector,
-  selects,
+  selectorMatches,
 } from './objects.js';
-import { compilePolicy, digest, type PolicyPart, type SetSource } from './policy-rules.js';
+import { type CompiledPolicy, compilePolicy, nftNameHash, type SetSource } from './policy-rules.js';
 import {
   type Chain,
   DIRECTIONS,
@@ -33,8 +33,12 @@ export interface CompileOptions {
 }
 
 /** Compiles the ruleset for the named node, without caching. */
-export function compile(cluster: Cluster, node: string, options: CompileOptions): Ruleset {
-  return new Compiler(cluster, node, options).compile();
+export function compileNodeRuleset(
+  cluster: ClusterState,
+  node: string,
+  options: CompileOptions,
+): Ruleset {
+  return new PolicyCompiler(cluster, node, options).compile();
 }
 
 type PerFamily<T> = { readonly [F in Family]: T };
@@ -71,11 +75,11 @@ const DENY_ALL: { readonly [D in Direction]: Chain } = {
   egress: { kind: 'policy', direction: 'egress', policy: '(unknown pod)', rules: [] },
 };
 
-export class Compiler {
-  readonly #cluster: Cluster;
+export class PolicyCompiler {
+  readonly #cluster: ClusterState;
   readonly #node: string;
   readonly #options: CompileOptions;
-  readonly #parts = new WeakMap<Policy, { readonly [D in Direction]: PolicyPart | null }>();
+  readonly #parts = new WeakMap<Policy, { readonly [D in Direction]: CompiledPolicy | null }>();
   /** This cache and the ones below hold only the entries that the last compilation used. */
   #results = new Map<string, NamespaceResult>();
   #sets = new Map<string, CachedSet>();
@@ -93,7 +97,7 @@ export class Compiler {
   #nodesRevision = -1;
   #previousPortRules: PortRules | null = null;
 
-  constructor(cluster: Cluster, node: string, options: CompileOptions) {
+  constructor(cluster: ClusterState, node: string, options: CompileOptions) {
     this.#cluster = cluster;
     this.#node = node;
     this.#options = options;
@@ -185,7 +189,7 @@ export class Compiler {
         if (isIsolated) rules.isolated[direction].add(port);
       }
       if (!rules.isolated.ingress.has(port)) continue;
-      for (const address of all) rules.own[familyOf(address)].add(`${port} . ${address}`);
+      for (const address of all) rules.own[ipFamily(address)].add(`${port} . ${address}`);
     }
     const old = this.#previousPortRules;
     const isSame =
@@ -211,8 +215,11 @@ export class Compiler {
    * Recomputes the results for a namespace. A namespace may hold thousands of pods that change one
    * at a time, so cached results are reused unless a changed pod affects them.
    */
-  #result({ pods, policies, revision }: Content, before?: NamespaceResult): NamespaceResult {
-    const subjects = new Map([...pods].filter(([, pod]) => hasPolicies(pod)));
+  #result(
+    { pods, policies, revision }: NamespaceContent,
+    before?: NamespaceResult,
+  ): NamespaceResult {
+    const subjects = new Map([...pods].filter(([, pod]) => isSubjectToPolicies(pod)));
     const changes = diffPods(before?.pods ?? new Map(), subjects);
     // Discard the cache if most pods have changed, as they do after a relist.
     const cached = changes.length > subjects.size / 2 ? undefined : before;
@@ -227,7 +234,9 @@ export class Compiler {
     const selected = new Map<Policy, readonly Ip[]>();
     for (const policy of policies.values()) {
       const contribution = (pod: Pod): readonly Ip[] =>
-        pod.node === this.#node && selects(policy.pods, pod.labels) ? isolationAddresses(pod) : [];
+        pod.node === this.#node && selectorMatches(policy.pods, pod.labels)
+          ? isolationAddresses(pod)
+          : [];
       const known = cached?.selected.get(policy);
       const isKnown = known !== undefined && isSame(contribution);
       selected.set(policy, isKnown ? known : [...new Set(local.flatMap(contribution))]);
@@ -251,7 +260,7 @@ export class Compiler {
     };
   }
 
-  #compiledPolicy(policy: Policy): { readonly [D in Direction]: PolicyPart | null } {
+  #compiledPolicy(policy: Policy): { readonly [D in Direction]: CompiledPolicy | null } {
     const cached = this.#parts.get(policy);
     if (cached !== undefined) return cached;
     const [ingress = null, egress = null] = DIRECTIONS.map((d) => compilePolicy(policy, d));
@@ -301,7 +310,7 @@ export class Compiler {
 
   #newGroup(direction: Direction, policies: readonly string[]): readonly [string, Chain] {
     const sorted = [...new Set(policies)].sort();
-    const name = `${direction}-group-${digest(sorted.join(' '))}`;
+    const name = `${direction}-group-${nftNameHash(sorted.join(' '))}`;
     return [name, this.#groups.get(name) ?? { kind: 'group', direction, policies: sorted }];
   }
 
@@ -346,11 +355,11 @@ export class Compiler {
   }
 
   /** Returns the names of the known namespaces that match a selector. */
-  #namespaceNames(namespaces: Selector): readonly string[] {
+  #namespaceNames(namespaces: LabelSelector): readonly string[] {
     const known = this.#selected.get(namespaces.key);
     if (known !== undefined) return known;
     const names = [...this.#cluster.namespaces.values()]
-      .filter(({ labels }) => selects(namespaces, labels))
+      .filter(({ labels }) => selectorMatches(namespaces, labels))
       .map(({ name }) => name);
     this.#selected.set(namespaces.key, names);
     return names;

@@ -3,14 +3,14 @@
  * which rule, if any, allows it.
  */
 import { formatCidr, type Ip } from '../../core/ip.js';
-import type { Cluster } from './cluster.js';
-import { compile } from './compiler.js';
-import { type Attempt, matches } from './model.js';
-import { hasPolicies, keyOf, type Pod } from './objects.js';
+import type { ClusterState } from './cluster.js';
+import { compileNodeRuleset } from './compiler.js';
+import { type ConnectionAttempt, ruleMatches } from './model.js';
+import { isSubjectToPolicies, namespacedName, type Pod } from './objects.js';
 import { NODES_SET } from './policy-rules.js';
 import type { Direction, Rule, Ruleset } from './ruleset.js';
 
-export interface Explanation {
+export interface PolicyExplanation {
   readonly allowed: boolean;
   readonly lines: readonly string[];
 }
@@ -19,7 +19,10 @@ export interface Explanation {
  * Explains the verdict for a connection. Egress is evaluated on the source's node, and ingress on
  * the destination's node.
  */
-export function explain(cluster: Cluster, attempt: Attempt): Explanation {
+export function explainConnection(
+  cluster: ClusterState,
+  attempt: ConnectionAttempt,
+): PolicyExplanation {
   const { from, to, protocol, port } = attempt;
   const [source, target] = [podAt(cluster, from), podAt(cluster, to)];
   const lines = [
@@ -35,7 +38,7 @@ export function explain(cluster: Cluster, attempt: Attempt): Explanation {
       );
       return true;
     }
-    const ruleset = compile(cluster, pod.node, { allowMulticast: true });
+    const ruleset = compileNodeRuleset(cluster, pod.node, { allowMulticast: true });
     return explainSide(ruleset, direction, attempt, lines);
   };
   const passesOut = evaluate('egress', source);
@@ -48,7 +51,7 @@ export function explain(cluster: Cluster, attempt: Attempt): Explanation {
 function explainSide(
   ruleset: Ruleset,
   direction: Direction,
-  attempt: Attempt,
+  attempt: ConnectionAttempt,
   lines: string[],
 ): boolean {
   const subject = direction === 'ingress' ? attempt.to : attempt.from;
@@ -61,7 +64,7 @@ function explainSide(
   for (const name of group.policies) {
     const chain = ruleset.chains.get(name);
     if (chain?.kind !== 'policy') continue;
-    const rule = chain.rules.find((one) => matches(ruleset, one, direction, attempt));
+    const rule = chain.rules.find((one) => ruleMatches(ruleset, one, direction, attempt));
     allowed ||= rule !== undefined;
     lines.push(
       rule === undefined
@@ -91,12 +94,12 @@ function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
   return parts.join(', ');
 }
 
-function podAt(cluster: Cluster, address: Ip): Pod | null {
+function podAt(cluster: ClusterState, address: Ip): Pod | null {
   for (const pod of cluster.pods.values()) {
-    if (hasPolicies(pod) && pod.addresses.includes(address)) return pod;
+    if (isSubjectToPolicies(pod) && pod.addresses.includes(address)) return pod;
   }
   return null;
 }
 
 const describeEndpoint = (address: Ip, pod: Pod | null): string =>
-  pod === null ? address : `${keyOf(pod)} (${address})`;
+  pod === null ? address : `${namespacedName(pod)} (${address})`;

@@ -25,7 +25,7 @@ const ARP =
  * nftables matches for multicast membership reports: IGMP, and the MLD types of RFC 2710 and RFC
  * 3810. They use numbers because `nft` needs /etc/protocols to resolve names.
  */
-export const GROUP_REPORTS = {
+export const MULTICAST_REPORT_MATCHES = {
   ipv4: 'ip daddr 224.0.0.0/4 ip protocol 2',
   ipv6: 'icmpv6 type { 131, 132, 143 }',
 } as const;
@@ -47,7 +47,7 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
     // channel.
     reports: [`oifname "${INTERFACE_PREFIX}-*" accept`, 'drop'],
     'from-isolated': [
-      `${GROUP_REPORTS.ipv6} goto reports`,
+      `${MULTICAST_REPORT_MATCHES.ipv6} goto reports`,
       'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto neighbours',
       // The inet table identifies pods by source address, so it cannot filter packets sent from
       // `::`.
@@ -67,7 +67,7 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
     ],
     ipv4: [
       ...(allowMulticast ? ['ip daddr 224.0.0.0/4 accept'] : []),
-      `${GROUP_REPORTS.ipv4} iifname @egress goto reports`,
+      `${MULTICAST_REPORT_MATCHES.ipv4} iifname @egress goto reports`,
       'oifname @ingress drop',
     ],
     forward: [
@@ -93,16 +93,16 @@ function frameSets({ isolated, own }: PortRules): ReadonlyMap<string, ReadonlySe
  * Reports whether the bridge table is needed. It is omitted while no port is isolated, because it
  * adds a cost to every frame.
  */
-export const hasTable = (ports: PortRules | null): ports is PortRules =>
+export const needsFrameTable = (ports: PortRules | null): ports is PortRules =>
   ports !== null && ports.isolated.ingress.size + ports.isolated.egress.size > 0;
 
 /**
  * Renders commands that recreate the bridge table. Renders nothing if ports are not tracked,
  * because the kernel may lack the bridge family.
  */
-export function renderFrames({ ports, allowMulticast }: Ruleset): string[] {
+export function renderFrameTable({ ports, allowMulticast }: Ruleset): string[] {
   if (ports === null) return [];
-  return [DELETE_FRAME_TABLE, ...(hasTable(ports) ? newTable(ports, allowMulticast) : [])];
+  return [DELETE_FRAME_TABLE, ...(needsFrameTable(ports) ? newTable(ports, allowMulticast) : [])];
 }
 
 function newTable(ports: PortRules, allowMulticast: boolean): string[] {
@@ -129,8 +129,8 @@ export function renderFrameChange(
   allowMulticast: boolean,
 ): string[] {
   if (before === after) return [];
-  if (!hasTable(after)) return hasTable(before) ? [DELETE_FRAME_TABLE] : [];
-  if (hasTable(before)) return elementChanges(before, after);
+  if (!needsFrameTable(after)) return needsFrameTable(before) ? [DELETE_FRAME_TABLE] : [];
+  if (needsFrameTable(before)) return elementChanges(before, after);
   return [DELETE_FRAME_TABLE, ...newTable(after, allowMulticast)];
 }
 

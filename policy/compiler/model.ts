@@ -2,11 +2,11 @@
  * Evaluates a new connection against a ruleset in the same way as the kernel. It is used for tests
  * and explanations.
  */
-import { cidrContains, familyOf, type Ip } from '../../core/ip.js';
+import { cidrContains, type Ip, ipFamily } from '../../core/ip.js';
 import type { Protocol } from './objects.js';
 import type { Direction, Rule, Ruleset } from './ruleset.js';
 
-export interface Attempt {
+export interface ConnectionAttempt {
   /** The source address, which must be in the same IP family as `to`. */
   readonly from: Ip;
   readonly to: Ip;
@@ -15,7 +15,11 @@ export interface Attempt {
 }
 
 /** Reports whether the rules for one direction allow the first packet of a connection. */
-export function passes(ruleset: Ruleset, direction: Direction, attempt: Attempt): boolean {
+export function isConnectionAllowed(
+  ruleset: Ruleset,
+  direction: Direction,
+  attempt: ConnectionAttempt,
+): boolean {
   const subject = direction === 'ingress' ? attempt.to : attempt.from;
   const group = ruleset.chains.get(ruleset[direction].get(subject) ?? '');
   if (group?.kind !== 'group') return true;
@@ -23,21 +27,21 @@ export function passes(ruleset: Ruleset, direction: Direction, attempt: Attempt)
     const chain = ruleset.chains.get(name);
     return (
       chain?.kind === 'policy' &&
-      chain.rules.some((rule) => matches(ruleset, rule, direction, attempt))
+      chain.rules.some((rule) => ruleMatches(ruleset, rule, direction, attempt))
     );
   });
 }
 
 /** Reports whether a single rule matches a connection. */
-export function matches(
+export function ruleMatches(
   ruleset: Ruleset,
   rule: Rule,
   direction: Direction,
-  attempt: Attempt,
+  attempt: ConnectionAttempt,
 ): boolean {
   const other = direction === 'ingress' ? attempt.from : attempt.to;
   const { peer, ports, endpoints } = rule;
-  if (rule.family !== null && rule.family !== familyOf(other)) return false;
+  if (rule.family !== null && rule.family !== ipFamily(other)) return false;
   if (peer?.kind === 'set' && !ruleset.sets.get(peer.set)?.elements.has(other)) return false;
   if (peer?.kind === 'block') {
     if (!cidrContains(peer.cidr, other)) return false;

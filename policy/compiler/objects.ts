@@ -58,7 +58,7 @@ export interface Namespace {
   readonly name: string;
   readonly uid: string;
   /** Whether the namespace is terminating. */
-  readonly isEnding: boolean;
+  readonly isTerminating: boolean;
   /** The object's `resourceVersion`, or 0 if unknown. */
   readonly version: number;
   readonly labels: Labels;
@@ -76,25 +76,25 @@ export interface Node {
   readonly bridges: readonly Ip[];
 }
 
-export interface Requirement {
+export interface LabelRequirement {
   readonly key: string;
   readonly operator: 'In' | 'NotIn' | 'Exists' | 'DoesNotExist';
   readonly values: readonly string[];
 }
 
-export interface Selector {
+export interface LabelSelector {
   /** Requirements that must all be met. An empty list selects everything. */
-  readonly requirements: readonly Requirement[];
+  readonly requirements: readonly LabelRequirement[];
   /** A canonical string, which is the same for selectors with the same requirements. */
   readonly key: string;
 }
 
-export type Peer =
+export type PolicyPeer =
   | {
       readonly kind: 'pods';
       /** The namespace selector, or null for the policy's own namespace. */
-      readonly namespaces: Selector | null;
-      readonly pods: Selector;
+      readonly namespaces: LabelSelector | null;
+      readonly pods: LabelSelector;
     }
   | { readonly kind: 'block'; readonly cidr: Cidr; readonly except: readonly Cidr[] };
 
@@ -107,7 +107,7 @@ export interface PolicyPort {
 
 export interface PolicyRule {
   /** The allowed peers, or null for any peer. */
-  readonly peers: readonly Peer[] | null;
+  readonly peers: readonly PolicyPeer[] | null;
   /** The allowed ports, or null for any port and protocol. */
   readonly ports: readonly PolicyPort[] | null;
 }
@@ -116,7 +116,7 @@ export interface Policy {
   readonly namespace: string;
   readonly name: string;
   readonly uid: string;
-  readonly pods: Selector;
+  readonly pods: LabelSelector;
   /**
    * The allow rules for this direction, or null if the policy does not isolate pods in this
    * direction.
@@ -125,13 +125,16 @@ export interface Policy {
   readonly egress: readonly PolicyRule[] | null;
 }
 
-export function selects({ requirements }: Selector, labels: Labels): boolean {
+export function selectorMatches({ requirements }: LabelSelector, labels: Labels): boolean {
   return requirements.every((requirement) =>
     meetsRequirement(requirement, labels.get(requirement.key)),
   );
 }
 
-function meetsRequirement({ operator, values }: Requirement, value: string | undefined): boolean {
+function meetsRequirement(
+  { operator, values }: LabelRequirement,
+  value: string | undefined,
+): boolean {
   switch (operator) {
     case 'In':
       return value !== undefined && values.includes(value);
@@ -148,9 +151,9 @@ function meetsRequirement({ operator, values }: Requirement, value: string | und
  * Reports whether network policies apply to a pod: it has an address, has not finished, and is not
  * on the host network.
  */
-export function hasPolicies(pod: Pod): boolean {
+export function isSubjectToPolicies(pod: Pod): boolean {
   return !pod.hostNetwork && !pod.finished && pod.addresses.length > 0;
 }
 
-export const keyOf = ({ namespace, name }: { namespace: string; name: string }): string =>
+export const namespacedName = ({ namespace, name }: { namespace: string; name: string }): string =>
   `${namespace}/${name}`;

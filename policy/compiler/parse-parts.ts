@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import { type Cidr, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
 import { canParse } from '../../core/text.js';
-import type { Requirement, Selector } from './objects.js';
+import type { LabelRequirement, LabelSelector } from './objects.js';
 
 export type Parsed<T> =
   | {
@@ -26,7 +26,7 @@ export type ParseCode =
   | 'port-invalid'
   | 'block-invalid';
 
-export class Refusal extends Error {
+export class ObjectParseError extends Error {
   readonly code: ParseCode;
 
   constructor(code: ParseCode, message: string) {
@@ -41,37 +41,47 @@ export class Refusal extends Error {
  */
 const MAX_ITEMS = 100_000;
 
-export const text = z.string().max(512);
-export const labels = z.record(text, text).nullish();
-export const list = <T extends z.ZodType>(item: T) => z.array(item).max(MAX_ITEMS).nullish();
-export const metadata = z.object({
-  name: text,
-  namespace: text.nullish(),
-  uid: text.nullish(),
-  labels,
+export const shortStringSchema = z.string().max(512);
+export const labelsSchema = z.record(shortStringSchema, shortStringSchema).nullish();
+export const boundedListSchema = <T extends z.ZodType>(item: T) =>
+  z.array(item).max(MAX_ITEMS).nullish();
+export const metadataSchema = z.object({
+  name: shortStringSchema,
+  namespace: shortStringSchema.nullish(),
+  uid: shortStringSchema.nullish(),
+  labels: labelsSchema,
 });
 const namesOnly = z.object({
-  metadata: z.object({ name: text, namespace: text.nullish() }),
+  metadata: z.object({ name: shortStringSchema, namespace: shortStringSchema.nullish() }),
 });
 
 export const selectorSchema = z.object({
-  matchLabels: labels,
-  matchExpressions: list(z.object({ key: text, operator: text, values: list(text) })),
+  matchLabels: labelsSchema,
+  matchExpressions: boundedListSchema(
+    z.object({
+      key: shortStringSchema,
+      operator: shortStringSchema,
+      values: boundedListSchema(shortStringSchema),
+    }),
+  ),
 });
 
-export function parsing<T>(raw: unknown, parse: (warnings: string[]) => T): Parsed<T> {
+export function tryParseObject<T>(raw: unknown, parse: (warnings: string[]) => T): Parsed<T> {
   const warnings: string[] = [];
   try {
     return { ok: true, value: parse(warnings), warnings };
   } catch (error) {
-    const { code, text: reason } = reasonOf(error);
+    const { code, text: reason } = describeParseError(error);
     return { ok: false, name: objectName(raw), reason, code };
   }
 }
 
 /** Converts a parse error into a code and a message. Any other kind of error is rethrown. */
-export function reasonOf(error: unknown): { readonly code: ParseCode; readonly text: string } {
-  if (error instanceof Refusal) return { code: error.code, text: error.message };
+export function describeParseError(error: unknown): {
+  readonly code: ParseCode;
+  readonly text: string;
+} {
+  if (error instanceof ObjectParseError) return { code: error.code, text: error.message };
   if (!(error instanceof z.ZodError)) throw error;
   const issue = error.issues[0];
   const reason = `${issue?.path.join('.') ?? ''}: ${issue?.message ?? 'is malformed'}`;
@@ -84,9 +94,9 @@ function objectName(raw: unknown): string {
   return `${named.namespace ?? ''}/${named.name}`;
 }
 
-export function block(text: string, warnings: string[]): Cidr {
+export function parseIpBlockCidr(text: string, warnings: string[]): Cidr {
   if (!canParse(parseCidr)(text)) {
-    throw new Refusal('block-invalid', `"${text.slice(0, 64)}" is not a valid CIDR`);
+    throw new ObjectParseError('block-invalid', `"${text.slice(0, 64)}" is not a valid CIDR`);
   }
   const cidr = parseCidr(text);
   const network = networkOf(cidr);
@@ -96,17 +106,19 @@ export function block(text: string, warnings: string[]): Cidr {
   return network;
 }
 
-export function portNumber(value: number): number {
+export function validatePortNumber(value: number): number {
   if (Number.isInteger(value) && value >= 1 && value <= 65535) return value;
-  throw new Refusal('port-invalid', `${value} is not a valid port number`);
+  throw new ObjectParseError('port-invalid', `${value} is not a valid port number`);
 }
 
-export function selector(raw: z.infer<typeof selectorSchema>): Selector {
-  const requirements: Requirement[] = Object.entries(raw.matchLabels ?? {}).map(([key, value]) => ({
-    key,
-    operator: 'In',
-    values: [value],
-  }));
+export function parseLabelSelector(raw: z.infer<typeof selectorSchema>): LabelSelector {
+  const requirements: LabelRequirement[] = Object.entries(raw.matchLabels ?? {}).map(
+    ([key, value]) => ({
+      key,
+      operator: 'In',
+      values: [value],
+    }),
+  );
   for (const { key, operator, values } of raw.matchExpressions ?? []) {
     requirements.push({ key, ...expression(operator, values ?? []) });
   }
@@ -115,17 +127,26 @@ export function selector(raw: z.infer<typeof selectorSchema>): Selector {
   return { requirements: sorted, key: parts.join(' ') };
 }
 
-function expression(operator: string, values: readonly string[]): Omit<Requirement, 'key'> {
+function expression(operator: string, values: readonly string[]): Omit<LabelRequirement, 'key'> {
   switch (operator) {
     case 'In':
     case 'NotIn':
       if (values.length > 0) return { operator, values };
-      throw new Refusal('selector-invalid', `the operator ${operator} requires at least one value`);
+      throw new ObjectParseError(
+        'selector-invalid',
+        `the operator ${operator} requires at least one value`,
+      );
     case 'Exists':
     case 'DoesNotExist':
       if (values.length === 0) return { operator, values: [] };
-      throw new Refusal('selector-invalid', `the operator ${operator} does not take values`);
+      throw new ObjectParseError(
+        'selector-invalid',
+        `the operator ${operator} does not take values`,
+      );
     default:
-      throw new Refusal('selector-invalid', `unknown selector operator "${operator.slice(0, 32)}"`);
+      throw new ObjectParseError(
+        'selector-invalid',
+        `unknown selector operator "${operator.slice(0, 32)}"`,
+      );
   }
 }

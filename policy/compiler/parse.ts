@@ -3,60 +3,64 @@
  * reason why the object is unusable. Unknown fields are ignored, because newer servers add fields.
  */
 import { z } from 'zod';
-import { bitsOf, type Ip, toIp } from '../../core/ip.js';
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
+import { addressBits, type Ip, toIp } from '../../core/ip.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../kubernetes/client/bridge-address.js';
-import { runtimeUidOf, STATIC_POD_UID } from '../../kubernetes/client/object-parts.js';
+import { podRuntimeUid, STATIC_POD_UID } from '../../kubernetes/client/object-parts.js';
 import {
-  interfacesIn,
   NETWORK_NAME,
   POD_NETWORK,
+  parsePodInterfaces,
 } from '../../kubernetes/client/second-network-annotation.js';
 import type {
   ContainerPort,
   Namespace,
   Node,
-  Peer,
   Pod,
   Policy,
+  PolicyPeer,
   PolicyPort,
   PolicyRule,
 } from './objects.js';
 import {
-  block,
-  list,
-  metadata,
+  boundedListSchema,
+  metadataSchema,
+  ObjectParseError,
   type Parsed,
-  parsing,
-  portNumber,
-  Refusal,
-  selector,
+  parseIpBlockCidr,
+  parseLabelSelector,
   selectorSchema,
-  text,
+  shortStringSchema,
+  tryParseObject,
+  validatePortNumber,
 } from './parse-parts.js';
 
-const containers = list(
+const containers = boundedListSchema(
   z.object({
-    ports: list(
-      z.object({ name: text.nullish(), containerPort: z.number(), protocol: text.nullish() }),
+    ports: boundedListSchema(
+      z.object({
+        name: shortStringSchema.nullish(),
+        containerPort: z.number(),
+        protocol: shortStringSchema.nullish(),
+      }),
     ),
-    restartPolicy: text.nullish(),
+    restartPolicy: shortStringSchema.nullish(),
   }),
 );
 
 const conditionSchema = z.object({
-  type: text,
-  status: text,
+  type: shortStringSchema,
+  status: shortStringSchema,
   message: z.string().nullish(),
 });
 
 const podSchema = z.object({
-  metadata: metadata.extend({
+  metadata: metadataSchema.extend({
     annotations: z.object({ [STATIC_POD_UID]: z.unknown().optional() }).nullish(),
   }),
   spec: z
     .object({
-      nodeName: text.nullish(),
+      nodeName: shortStringSchema.nullish(),
       hostNetwork: z.boolean().nullish(),
       containers,
       initContainers: containers,
@@ -64,12 +68,12 @@ const podSchema = z.object({
     .nullish(),
   status: z
     .object({
-      phase: text.nullish(),
-      podIP: text.nullish(),
-      podIPs: list(z.object({ ip: text.nullish() })),
+      phase: shortStringSchema.nullish(),
+      podIP: shortStringSchema.nullish(),
+      podIPs: boundedListSchema(z.object({ ip: shortStringSchema.nullish() })),
       // Keep only the second-network condition. The others are unused and would double a pod's size
       // in memory.
-      conditions: list(conditionSchema).transform((all) =>
+      conditions: boundedListSchema(conditionSchema).transform((all) =>
         all?.filter(({ type }) => type === POD_NETWORK),
       ),
     })
@@ -77,35 +81,50 @@ const podSchema = z.object({
 });
 
 const nodeSchema = z.object({
-  metadata: metadata.extend({
-    annotations: z.object({ [BRIDGE_ADDRESS_ANNOTATION]: text.optional() }).nullish(),
+  metadata: metadataSchema.extend({
+    annotations: z.object({ [BRIDGE_ADDRESS_ANNOTATION]: shortStringSchema.optional() }).nullish(),
   }),
-  status: z.object({ addresses: list(z.object({ type: text, address: text })) }).nullish(),
+  status: z
+    .object({
+      addresses: boundedListSchema(
+        z.object({ type: shortStringSchema, address: shortStringSchema }),
+      ),
+    })
+    .nullish(),
 });
 
 const namespaceSchema = z.object({
-  metadata: metadata.extend({ deletionTimestamp: text.nullish(), resourceVersion: text.nullish() }),
+  metadata: metadataSchema.extend({
+    deletionTimestamp: shortStringSchema.nullish(),
+    resourceVersion: shortStringSchema.nullish(),
+  }),
 });
 
 const portSchema = z.object({
-  protocol: text.nullish(),
-  port: z.union([z.number(), text]).nullish(),
+  protocol: shortStringSchema.nullish(),
+  port: z.union([z.number(), shortStringSchema]).nullish(),
   endPort: z.number().nullish(),
 });
 
 const peerSchema = z.object({
   podSelector: selectorSchema.nullish(),
   namespaceSelector: selectorSchema.nullish(),
-  ipBlock: z.object({ cidr: text, except: list(text) }).nullish(),
+  ipBlock: z
+    .object({ cidr: shortStringSchema, except: boundedListSchema(shortStringSchema) })
+    .nullish(),
 });
 
 const policySchema = z.object({
-  metadata,
+  metadata: metadataSchema,
   spec: z.object({
     podSelector: selectorSchema.nullish(),
-    policyTypes: list(text),
-    ingress: list(z.object({ from: list(peerSchema), ports: list(portSchema) })),
-    egress: list(z.object({ to: list(peerSchema), ports: list(portSchema) })),
+    policyTypes: boundedListSchema(shortStringSchema),
+    ingress: boundedListSchema(
+      z.object({ from: boundedListSchema(peerSchema), ports: boundedListSchema(portSchema) }),
+    ),
+    egress: boundedListSchema(
+      z.object({ to: boundedListSchema(peerSchema), ports: boundedListSchema(portSchema) }),
+    ),
   }),
 });
 
@@ -119,8 +138,8 @@ export const trimNode = (raw: unknown): unknown => nodeSchema.safeParse(raw).dat
  * Parses a Node. Nodes publish only their bridge's IPv4 address, so the IPv6 address is derived
  * from it.
  */
-export function parseNode(raw: unknown, derivedIpv6: Ipv6Twins): Parsed<Node> {
-  return parsing(raw, (warnings) => {
+export function parseNode(raw: unknown, derivedIpv6: Ipv6Mapping): Parsed<Node> {
+  return tryParseObject(raw, (warnings) => {
     const { metadata: meta, status } = nodeSchema.parse(raw);
     const reported = (status?.addresses ?? []).filter(({ type }) => /^(In|Ex)ternalIP$/.test(type));
     const text = meta.annotations?.[BRIDGE_ADDRESS_ANNOTATION] ?? null;
@@ -128,12 +147,12 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv6Twins): Parsed<Node> {
     if (text !== null && bridge === null) {
       warnings.push(`invalid bridge address "${text.slice(0, 64)}"`);
     }
-    const bridges = bridge === null ? [] : [{ address: bridge, prefixLength: bitsOf(bridge) }];
+    const bridges = bridge === null ? [] : [{ address: bridge, prefixLength: addressBits(bridge) }];
     return {
       name: meta.name,
       uid: meta.uid ?? '',
       addresses: reported.flatMap(({ address }) => toIp(address) ?? []),
-      bridges: derivedIpv6.complete(bridges).map(({ address }) => address),
+      bridges: derivedIpv6.withDerived(bridges).map(({ address }) => address),
     };
   });
 }
@@ -142,16 +161,16 @@ export const parsePod = (raw: unknown): Parsed<Pod> =>
   parsePodWith(raw, ({ status }) => [status?.podIP, ...(status?.podIPs ?? []).map(({ ip }) => ip)]);
 
 /** Parses a Pod, using its addresses on the second network instead of its primary addresses. */
-export const parseSecondPod = (raw: unknown): Parsed<Pod> =>
+export const parseSecondNetworkPod = (raw: unknown): Parsed<Pod> =>
   parsePodWith(raw, ({ status }) =>
-    interfacesIn(status?.conditions ?? []).flatMap(({ ips }) => ips),
+    parsePodInterfaces(status?.conditions ?? []).flatMap(({ ips }) => ips),
   );
 
 function parsePodWith(
   raw: unknown,
   addressesIn: (pod: z.infer<typeof podSchema>) => readonly (string | null | undefined)[],
 ): Parsed<Pod> {
-  return parsing(raw, (warnings) => {
+  return tryParseObject(raw, (warnings) => {
     const pod = podSchema.parse(raw);
     const { metadata: meta, spec, status } = pod;
     const given = addressesIn(pod);
@@ -168,7 +187,7 @@ function parsePodWith(
     for (const container of [...(spec?.containers ?? []), ...sidecars]) {
       for (const { name, containerPort, protocol } of container.ports ?? []) {
         if (name === null || name === undefined || name === '') continue;
-        const number = portNumber(containerPort);
+        const number = validatePortNumber(containerPort);
         ports.push({ name, protocol: protocolOf(protocol), number });
       }
     }
@@ -176,7 +195,7 @@ function parsePodWith(
       namespace: meta.namespace ?? 'default',
       name: meta.name,
       uid: meta.uid ?? '',
-      runtimeUid: runtimeUidOf(meta.uid ?? '', meta.annotations?.[STATIC_POD_UID]),
+      runtimeUid: podRuntimeUid(meta.uid ?? '', meta.annotations?.[STATIC_POD_UID]),
       labels: new Map(Object.entries(meta.labels ?? {})),
       addresses: [...addresses],
       interfaces: [],
@@ -189,15 +208,15 @@ function parsePodWith(
 }
 
 export function parseNamespace(raw: unknown): Parsed<Namespace> {
-  return parsing(raw, () => {
+  return tryParseObject(raw, () => {
     const { metadata: meta } = namespaceSchema.parse(raw);
     const all = new Map(Object.entries(meta.labels ?? {}));
     // The API server adds this label automatically since Kubernetes 1.21, and policies may rely on
     // it.
     if (!all.has('kubernetes.io/metadata.name')) all.set('kubernetes.io/metadata.name', meta.name);
-    const isEnding = (meta.deletionTimestamp ?? '') !== '';
-    const version = versionOf(meta.resourceVersion);
-    return { name: meta.name, uid: meta.uid ?? '', isEnding, version, labels: all };
+    const isTerminating = (meta.deletionTimestamp ?? '') !== '';
+    const version = parseResourceVersion(meta.resourceVersion);
+    return { name: meta.name, uid: meta.uid ?? '', isTerminating, version, labels: all };
   });
 }
 
@@ -205,11 +224,11 @@ export function parseNamespace(raw: unknown): Parsed<Namespace> {
  * Parses a `resourceVersion`, or returns 0 if it is not numeric. Versions are comparable across
  * kinds that are stored in the same etcd.
  */
-export const versionOf = (text: unknown): number =>
+export const parseResourceVersion = (text: unknown): number =>
   typeof text === 'string' && /^\d+$/.test(text) ? Number(text) : 0;
 
 export function parsePolicy(raw: unknown): Parsed<Policy> {
-  return parsing(raw, (warnings) => {
+  return tryParseObject(raw, (warnings) => {
     const { metadata: meta, spec } = policySchema.parse(raw);
     const ingress = (spec.ingress ?? []).flatMap(({ from, ports }, at) =>
       rule(from, ports, { name: `ingress rule ${at + 1}`, warnings }),
@@ -226,7 +245,7 @@ export function parsePolicy(raw: unknown): Parsed<Policy> {
       namespace: meta.namespace ?? 'default',
       name: meta.name,
       uid: meta.uid ?? '',
-      pods: selector(spec.podSelector ?? {}),
+      pods: parseLabelSelector(spec.podSelector ?? {}),
       ingress: types.has('Ingress') ? ingress : null,
       egress: types.has('Egress') ? egress : null,
     };
@@ -236,7 +255,9 @@ export function parsePolicy(raw: unknown): Parsed<Policy> {
 /** The annotation that lists the networks to which a `MultiNetworkPolicy` applies. */
 const POLICY_FOR = 'k8s.v1.cni.cncf.io/policy-for';
 const multiPolicySchema = z.object({
-  metadata: z.object({ annotations: z.object({ [POLICY_FOR]: text.optional() }).nullish() }),
+  metadata: z.object({
+    annotations: z.object({ [POLICY_FOR]: shortStringSchema.optional() }).nullish(),
+  }),
 });
 
 /** Returns the networks that a policy applies to, each as `NETWORK` or `NAMESPACE/NETWORK`. */
@@ -270,7 +291,7 @@ function policyTypes(given: readonly string[], warnings: string[]): Set<string> 
   const unknown = given.find((type) => !isKnown(type));
   if (unknown === undefined) return new Set(known);
   const reason = `unknown policy type "${unknown.slice(0, 32)}"`;
-  if (known.length === 0) throw new Refusal('object-malformed', reason);
+  if (known.length === 0) throw new ObjectParseError('object-malformed', reason);
   warnings.push(`${reason}; the known types still apply`);
   return new Set(known);
 }
@@ -331,40 +352,40 @@ function parseValidItems<Raw, T>(
     try {
       return [parse(raw)];
     } catch (error) {
-      if (!(error instanceof Refusal)) throw error;
+      if (!(error instanceof ObjectParseError)) throw error;
       warnings.push(`${name}, ${what} ${at + 1} allows nothing: ${error.message}`);
       return [];
     }
   });
 }
 
-function peer(raw: z.infer<typeof peerSchema>, warnings: string[]): Peer {
+function peer(raw: z.infer<typeof peerSchema>, warnings: string[]): PolicyPeer {
   const { podSelector, namespaceSelector, ipBlock } = raw;
   if (ipBlock !== null && ipBlock !== undefined) {
     if (podSelector || namespaceSelector) {
-      throw new Refusal('block-invalid', 'a peer has both an ipBlock and a selector');
+      throw new ObjectParseError('block-invalid', 'a peer has both an ipBlock and a selector');
     }
-    const except = (ipBlock.except ?? []).map((cidr) => block(cidr, warnings));
-    return { kind: 'block', cidr: block(ipBlock.cidr, warnings), except };
+    const except = (ipBlock.except ?? []).map((cidr) => parseIpBlockCidr(cidr, warnings));
+    return { kind: 'block', cidr: parseIpBlockCidr(ipBlock.cidr, warnings), except };
   }
   if (!podSelector && !namespaceSelector) {
-    throw new Refusal('selector-invalid', 'a peer has neither a selector nor an ipBlock');
+    throw new ObjectParseError('selector-invalid', 'a peer has neither a selector nor an ipBlock');
   }
   return {
     kind: 'pods',
-    namespaces: namespaceSelector ? selector(namespaceSelector) : null,
-    pods: selector(podSelector ?? {}),
+    namespaces: namespaceSelector ? parseLabelSelector(namespaceSelector) : null,
+    pods: parseLabelSelector(podSelector ?? {}),
   };
 }
 
 function port(raw: z.infer<typeof portSchema>): PolicyPort {
   const protocol = protocolOf(raw.protocol);
   const value = raw.port ?? null;
-  if (typeof value === 'number') portNumber(value);
-  if (value === '') throw new Refusal('port-invalid', 'a port has an empty name');
+  if (typeof value === 'number') validatePortNumber(value);
+  if (value === '') throw new ObjectParseError('port-invalid', 'a port has an empty name');
   const end = raw.endPort ?? null;
-  if (end !== null && (typeof value !== 'number' || portNumber(end) < value)) {
-    throw new Refusal(
+  if (end !== null && (typeof value !== 'number' || validatePortNumber(end) < value)) {
+    throw new ObjectParseError(
       'port-invalid',
       `endPort ${end} requires a numeric port that is not greater than it`,
     );
@@ -375,5 +396,5 @@ function port(raw: z.infer<typeof portSchema>): PolicyPort {
 function protocolOf(value: string | null | undefined): 'TCP' | 'UDP' | 'SCTP' {
   const name = value ?? 'TCP';
   if (name === 'TCP' || name === 'UDP' || name === 'SCTP') return name;
-  throw new Refusal('port-invalid', `unknown protocol "${name.slice(0, 32)}"`);
+  throw new ObjectParseError('port-invalid', `unknown protocol "${name.slice(0, 32)}"`);
 }

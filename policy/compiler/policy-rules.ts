@@ -4,35 +4,35 @@
  */
 import { createHash } from 'node:crypto';
 import {
-  bitsOf,
+  addressBits,
   type Cidr,
+  cidrBounds,
   FAMILIES,
   type Family,
-  familyOf,
   type Ip,
-  spanOf,
+  ipFamily,
 } from '../../core/ip.js';
 import {
-  keyOf,
+  type LabelSelector,
   type Node,
-  type Peer,
+  namespacedName,
   type Pod,
   type Policy,
+  type PolicyPeer,
   type PolicyPort,
   type PolicyRule,
-  type Selector,
-  selects,
+  selectorMatches,
 } from './objects.js';
 import type { Chain, Direction, NamedSet, Rule } from './ruleset.js';
 
 const ofFamily = (addresses: readonly Ip[], family: Family): readonly Ip[] =>
-  addresses.filter((address) => familyOf(address) === family);
+  addresses.filter((address) => ipFamily(address) === family);
 
 /** The name prefix of sets that hold node bridge addresses. */
 export const NODES_SET = 'nodes';
 
 /** Returns a truncated SHA-256 hash that is short enough for nftables object names. */
-export const digest = (text: string): string =>
+export const nftNameHash = (text: string): string =>
   createHash('sha256').update(text).digest('hex').slice(0, 20);
 
 /** Describes how to compute the elements of a pair of sets, one for each IP family. */
@@ -40,7 +40,7 @@ export interface SetSource {
   readonly hash: string;
   readonly type: NamedSet['type'];
   /** The namespaces to search: a single name, a label selector, or null for all namespaces. */
-  readonly namespaces: string | Selector | null;
+  readonly namespaces: string | LabelSelector | null;
   /**
    * A cache key, which is the same for sources that select the same elements within a namespace.
    */
@@ -51,7 +51,7 @@ export interface SetSource {
   elementsOfNode?(node: Node, family: Family): readonly string[];
 }
 
-export interface PolicyPart {
+export interface CompiledPolicy {
   readonly name: string;
   readonly chain: Chain;
   readonly sources: readonly SetSource[];
@@ -67,14 +67,14 @@ type PeerMatch = Pick<Rule, 'family' | 'peer'>;
  * Compiles one direction of a policy. Returns null if the policy does not isolate pods in that
  * direction.
  */
-export function compilePolicy(policy: Policy, direction: Direction): PolicyPart | null {
+export function compilePolicy(policy: Policy, direction: Direction): CompiledPolicy | null {
   const rules = policy[direction];
   if (rules === null) return null;
-  const key = keyOf(policy);
+  const key = namespacedName(policy);
   const sources = new Map<string, SetSource>();
-  const compiled = rules.flatMap((rule) => rulesOf(policy.namespace, rule, sources));
+  const compiled = rules.flatMap((rule) => compilePolicyRule(policy.namespace, rule, sources));
   return {
-    name: `${direction}-policy-${digest(key)}`,
+    name: `${direction}-policy-${nftNameHash(key)}`,
     chain: { kind: 'policy', direction, policy: key, rules: compiled },
     sources: [...sources.values()],
   };
@@ -84,7 +84,7 @@ export function compilePolicy(policy: Policy, direction: Direction): PolicyPart 
  * Compiles one ingress or egress rule, and records the sets that it uses in `sources`.
  * @param namespace The policy's namespace, which applies to peers without a namespace selector.
  */
-export function rulesOf(
+export function compilePolicyRule(
   namespace: string,
   { peers, ports }: PolicyRule,
   sources: Map<string, SetSource>,
@@ -109,7 +109,7 @@ function combine(
   if (names === null || protocol === null) return [{ ...peer, protocol, ports, endpoints: null }];
   // Each destination pod defines its own named ports, so build a set of address and port pairs from
   // all pods.
-  const hash = digest(`${protocol} ${names.join(' ')}`);
+  const hash = nftNameHash(`${protocol} ${names.join(' ')}`);
   const wanted = new Set(names);
   const source: SetSource = {
     hash,
@@ -130,26 +130,31 @@ function combine(
   );
 }
 
-function matchPeer(namespace: string, peer: Peer, sources: Map<string, SetSource>): PeerMatch[] {
+function matchPeer(
+  namespace: string,
+  peer: PolicyPeer,
+  sources: Map<string, SetSource>,
+): PeerMatch[] {
   if (peer.kind === 'block') {
     const { cidr } = peer;
     const except = normaliseExceptions(cidr, peer.except);
     if (except === null) return [];
-    const family = familyOf(cidr.address);
+    const family = ipFamily(cidr.address);
     const exceptNodes =
       except.length === 0 ? null : nodeSet(family, except.map(wholeBlock), sources);
     return [{ family, peer: { kind: 'block', cidr, except, exceptNodes } }];
   }
   const { namespaces, pods } = peer;
   const scope = namespaces === null ? ['own', namespace] : ['all', namespaces.key];
-  const hash = digest(JSON.stringify([...scope, pods.key]));
+  const hash = nftNameHash(JSON.stringify([...scope, pods.key]));
   const source: SetSource = {
     hash,
     type: 'address',
     namespaces: namespaces ?? namespace,
     podsKey: `pods ${pods.key}`,
     nameOf: (family) => `pods${family}-${hash}`,
-    elementsOf: (pod, family) => (selects(pods, pod.labels) ? ofFamily(pod.addresses, family) : []),
+    elementsOf: (pod, family) =>
+      selectorMatches(pods, pod.labels) ? ofFamily(pod.addresses, family) : [],
   };
   sources.set(hash, source);
   return FAMILIES.map((family) => ({
@@ -158,7 +163,7 @@ function matchPeer(namespace: string, peer: Peer, sources: Map<string, SetSource
   }));
 }
 
-type Block = Peer & { readonly kind: 'block' };
+type Block = PolicyPeer & { readonly kind: 'block' };
 
 const wholeBlock = (cidr: Cidr): Block => ({ kind: 'block', cidr, except: [] });
 
@@ -167,10 +172,10 @@ const wholeBlock = (cidr: Cidr): Block => ({ kind: 'block', cidr, except: [] });
  * traffic from another node has that node's bridge address as its source, but administrators write
  * ipBlocks with node addresses.
  */
-function matchNodes(peers: readonly Peer[], sources: Map<string, SetSource>): PeerMatch[] {
+function matchNodes(peers: readonly PolicyPeer[], sources: Map<string, SetSource>): PeerMatch[] {
   return FAMILIES.flatMap((family) => {
     const blocks = peers.filter(
-      (peer): peer is Block => peer.kind === 'block' && familyOf(peer.cidr.address) === family,
+      (peer): peer is Block => peer.kind === 'block' && ipFamily(peer.cidr.address) === family,
     );
     if (blocks.length === 0) return [];
     return [{ family, peer: { kind: 'set', set: nodeSet(family, blocks, sources) } }];
@@ -186,15 +191,15 @@ function nodeSet(
   blocks: readonly Block[],
   sources: Map<string, SetSource>,
 ): string {
-  const hash = digest(JSON.stringify(blocks.map(({ cidr, except }) => [cidr, except])));
+  const hash = nftNameHash(JSON.stringify(blocks.map(({ cidr, except }) => [cidr, except])));
   const spans = blocks.map(({ cidr, except }) => ({
-    span: spanOf(cidr),
-    except: except.filter(({ address }) => familyOf(address) === family).map(spanOf),
+    span: cidrBounds(cidr),
+    except: except.filter(({ address }) => ipFamily(address) === family).map(cidrBounds),
   }));
   const contains = ([first, last]: readonly [bigint, bigint], address: bigint): boolean =>
     first <= address && address <= last;
   const isIn = (ip: Ip): boolean => {
-    const [address] = spanOf({ address: ip, prefixLength: bitsOf(ip) });
+    const [address] = cidrBounds({ address: ip, prefixLength: addressBits(ip) });
     return spans.some(
       ({ span, except }) =>
         contains(span, address) && !except.some((one) => contains(one, address)),
@@ -250,9 +255,9 @@ function mergeRanges(ranges: readonly (readonly [number, number])[]): [number, n
  * null if an exception covers the whole block.
  */
 function normaliseExceptions(cidr: Cidr, except: readonly Cidr[]): Cidr[] | null {
-  const [first, last] = spanOf(cidr);
-  const same = except.filter(({ address }) => familyOf(address) === familyOf(cidr.address));
-  const spans = same.map((one) => ({ one, span: spanOf(one) }));
+  const [first, last] = cidrBounds(cidr);
+  const same = except.filter(({ address }) => ipFamily(address) === ipFamily(cidr.address));
+  const spans = same.map((one) => ({ one, span: cidrBounds(one) }));
   if (spans.some(({ span }) => span[0] <= first && span[1] >= last)) return null;
   const inside = spans.filter(({ span }) => span[0] >= first && span[1] <= last);
   // Sort by start address with the largest range first, so that nested ranges follow the range that

@@ -4,26 +4,26 @@
  * generated here or validated by parse.ts, and Kubernetes object names never appear in the script.
  */
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
-import { FAMILIES, type Family, familyOf, formatCidr, type Ip } from '../../core/ip.js';
+import { FAMILIES, type Family, formatCidr, type Ip, ipFamily } from '../../core/ip.js';
 import {
   DELETE_FRAME_TABLE,
   FRAME_TABLE,
-  GROUP_REPORTS,
+  MULTICAST_REPORT_MATCHES,
   renderFrameChange,
-  renderFrames,
+  renderFrameTable,
 } from './frame-rules.js';
 import {
   type Chain,
   type Direction,
+  type LocalPacketMatch,
   type NamedSet,
   NO_RULES,
-  type OwnPackets,
   type Rule,
   type Ruleset,
 } from './ruleset.js';
 
 const TABLE = `inet ${NPC_NFT_TABLE}`;
-export const TABLES = [
+export const NPC_TABLES = [
   { family: 'inet', name: NPC_NFT_TABLE },
   { family: 'bridge', name: FRAME_TABLE },
 ] as const;
@@ -59,7 +59,7 @@ function hairpinSets(
 ): { readonly name: string; readonly family: Family; readonly elements: ReadonlySet<string> }[] {
   const addresses = [...isolatedAddresses(ruleset)];
   return FAMILIES.map((family) => {
-    const own = addresses.filter((address) => familyOf(address) === family);
+    const own = addresses.filter((address) => ipFamily(address) === family);
     return {
       name: `${HAIRPIN_SET}${family}`,
       family,
@@ -75,7 +75,7 @@ const isolatedAddresses = ({ ingress, egress }: Ruleset): ReadonlySet<Ip> =>
   new Set([...ingress.keys(), ...egress.keys()]);
 
 /** Renders a script that replaces the tables completely. */
-export function renderAll(ruleset: Ruleset): string {
+export function renderRuleset(ruleset: Ruleset): string {
   const lines = [
     // Add the table first, so that deleting it cannot fail.
     `add table ${TABLE}`,
@@ -94,22 +94,22 @@ export function renderAll(ruleset: Ruleset): string {
   const fixed = Object.entries(fixedChains(ruleset));
   for (const [name] of fixed) lines.push(`add chain ${TABLE} ${name}${hookClause(name, ruleset)}`);
   for (const [name, rules] of fixed) lines.push(...ruleLines(name, rules));
-  return text([...lines, ...changeLines(empty, ruleset), ...renderFrames(ruleset)]);
+  return text([...lines, ...changeLines(empty, ruleset), ...renderFrameTable(ruleset)]);
 }
 
 /**
  * Renders a script that changes `before` into `after`. Returns an empty string if nothing has
  * changed.
  */
-export function renderChange(before: Ruleset, after: Ruleset): string {
+export function renderRulesetChange(before: Ruleset, after: Ruleset): string {
   const sameBase =
     before.allowMulticast === after.allowMulticast &&
     before.ownPackets === after.ownPackets &&
     before.closedBridge === after.closedBridge;
   if (before.ports !== null && after.ports === null) {
-    return `${renderAll(after)}${DELETE_FRAME_TABLE}\n`;
+    return `${renderRuleset(after)}${DELETE_FRAME_TABLE}\n`;
   }
-  if (!sameBase || (before.ports === null) !== (after.ports === null)) return renderAll(after);
+  if (!sameBase || (before.ports === null) !== (after.ports === null)) return renderRuleset(after);
   const frames =
     before.ports === null || after.ports === null
       ? []
@@ -179,7 +179,9 @@ export function fixedChains(ruleset: Ruleset): Readonly<
     ...(allowMulticast ? ['ip daddr 224.0.0.0/4 accept', 'ip6 daddr ff00::/8 accept'] : []),
     // Allow IGMP and MLD reports, which an isolated pod needs in order to receive multicast. The
     // bridge table ensures that only the router sees them.
-    ...(ports === null ? [] : Object.values(GROUP_REPORTS).map((match) => `${match} accept`)),
+    ...(ports === null
+      ? []
+      : Object.values(MULTICAST_REPORT_MATCHES).map((match) => `${match} accept`)),
     'jump egress',
     'jump ingress',
   ];
@@ -197,7 +199,7 @@ export function fixedChains(ruleset: Ruleset): Readonly<
   return { ...chains, output: [known, OWN_PACKETS[ruleset.ownPackets], ...filterRules] };
 }
 
-const OWN_PACKETS: { readonly [O in OwnPackets]: string } = {
+const OWN_PACKETS: { readonly [O in LocalPacketMatch]: string } = {
   addresses: 'fib saddr type local accept',
   // This matches every UID, so it accepts any packet that has a local socket.
   sockets: 'meta skuid != 4294967295 accept',
@@ -207,7 +209,7 @@ const OWN_PACKETS: { readonly [O in OwnPackets]: string } = {
  * A script that changes nothing, but fails if the kernel lacks the `fib` expression that identifies
  * the node's own packets.
  */
-export const OWN_ADDRESSES_TEST = [
+export const FIB_SUPPORT_PROBE = [
   `add table ${TABLE}-test`,
   `add chain ${TABLE}-test output { type filter hook output priority ${HOOK_PRIORITY}; }`,
   `add rule ${TABLE}-test output ${OWN_PACKETS.addresses}`,
@@ -232,13 +234,15 @@ function changeLines(before: Ruleset, after: Ruleset): string[] {
   const changed = [...after.chains].filter(([name, chain]) => {
     const old = before.chains.get(name);
     if (old === chain) return false;
-    return old === undefined || bodyOf(old).join('\n') !== bodyOf(chain).join('\n');
+    return (
+      old === undefined || renderChainRules(old).join('\n') !== renderChainRules(chain).join('\n')
+    );
   });
   for (const [name] of changed) {
     lines.push(`${before.chains.has(name) ? 'flush' : 'add'} chain ${TABLE} ${name}`);
   }
   for (const [name, chain] of changed) {
-    for (const body of bodyOf(chain)) lines.push(`add rule ${TABLE} ${name} ${body}`);
+    for (const body of renderChainRules(chain)) lines.push(`add rule ${TABLE} ${name} ${body}`);
   }
   const old = verdictMaps(before);
   // Both rulesets have the same maps in the same order, so they can be compared by index.
@@ -276,7 +280,7 @@ function hairpinSetChange(before: ReadonlySet<Ip>, after: ReadonlySet<Ip>): stri
   if (gone.length + fresh.length === 0) return [];
   return FAMILIES.flatMap((family) => {
     const ofFamily = (addresses: readonly Ip[]): ReadonlySet<string> =>
-      new Set(addresses.filter((one) => familyOf(one) === family).map(toItself));
+      new Set(addresses.filter((one) => ipFamily(one) === family).map(toItself));
     return elementChange(`${HAIRPIN_SET}${family}`, ofFamily(gone), ofFamily(fresh));
   });
 }
@@ -299,7 +303,7 @@ function mapChange(after: VerdictMap, before: VerdictMap | undefined): string[] 
   const old = before?.entries ?? new Map<Ip, string>();
   const changed = (a: ReadonlyMap<Ip, string>, b: ReadonlyMap<Ip, string>): string =>
     [...a]
-      .filter(([address, chain]) => b.get(address) !== chain && familyOf(address) === family)
+      .filter(([address, chain]) => b.get(address) !== chain && ipFamily(address) === family)
       .map(([address, chain]) => `${address} : jump ${chain}`)
       .join(', ');
   const [gone, fresh] = [changed(old, entries), changed(entries, old)];
@@ -310,7 +314,7 @@ function mapChange(after: VerdictMap, before: VerdictMap | undefined): string[] 
 }
 
 /** Renders the rules of a group chain or policy chain. */
-export function bodyOf(chain: Chain): string[] {
+export function renderChainRules(chain: Chain): string[] {
   const { kind, direction } = chain;
   const allow = ALLOW[direction];
   if (kind === 'policy') return chain.rules.map((rule) => ruleBody(rule, direction, allow));

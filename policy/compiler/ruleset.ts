@@ -74,7 +74,7 @@ export interface PortRules {
  * How to recognise the node's own packets. `sockets` is the fallback for kernels without `fib`, and
  * misses traffic from the kernel itself, such as NFS.
  */
-export type OwnPackets = 'addresses' | 'sockets';
+export type LocalPacketMatch = 'addresses' | 'sockets';
 
 export interface Ruleset {
   readonly allowMulticast: boolean;
@@ -83,7 +83,7 @@ export interface Ruleset {
    * IPVS. Packets that IPVS translates pass the output hook instead of the forward hook, so the
    * rules must run there too. The compiler leaves this null for its caller to set.
    */
-  readonly ownPackets: OwnPackets | null;
+  readonly ownPackets: LocalPacketMatch | null;
   /**
    * The bridge to which all new connections are dropped during startup, or null once the cluster
    * state is known.
@@ -112,10 +112,10 @@ export const NO_RULES: Pick<Ruleset, 'sets' | 'chains' | Direction> = {
  * bridge, and allows outgoing and established connections. This matches the documented default of
  * Weave Net 2.
  */
-export function startRuleset(options: {
+export function startupRuleset(options: {
   readonly bridge: string;
   readonly allowMulticast: boolean;
-  readonly ownPackets?: OwnPackets | null;
+  readonly ownPackets?: LocalPacketMatch | null;
 }): Ruleset {
   return {
     ...NO_RULES,

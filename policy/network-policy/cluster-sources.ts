@@ -2,9 +2,9 @@
  * Lists the API resources that the policy controller watches, with their parsers. A second network
  * uses a different policy resource and different pod addresses.
  */
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
-import type { FollowedKind } from '../../kubernetes/client/follower.js';
-import type { Kind, Objects } from '../compiler/cluster.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';
+import type { ClusterObjectKind, ClusterObjectTypes } from '../compiler/cluster.js';
 import {
   isForSecondNetwork,
   parseMultiPolicy,
@@ -12,21 +12,23 @@ import {
   parseNode,
   parsePod,
   parsePolicy,
-  parseSecondPod,
+  parseSecondNetworkPod,
   trimNode,
   trimPod,
 } from '../compiler/parse.js';
 import type { Parsed } from '../compiler/parse-parts.js';
 
-interface ObjectSource<T> extends Pick<FollowedKind, 'path' | 'isOptional'> {
-  readonly parse: (raw: unknown, twins: Ipv6Twins) => Parsed<T>;
+interface ObjectSource<T> extends Pick<WatchedResource, 'path' | 'isOptional'> {
+  readonly parse: (raw: unknown, twins: Ipv6Mapping) => Parsed<T>;
   /** Strips unused fields to save memory. It is set for kinds with many large objects. */
   readonly trim?: (raw: unknown) => unknown;
   /** Reports whether an object is relevant. By default, all objects are. */
   readonly concerns?: (raw: unknown) => boolean;
 }
 
-export type ClusterSources = { readonly [K in Kind]: ObjectSource<Objects[K]> };
+export type ClusterSources = {
+  readonly [K in ClusterObjectKind]: ObjectSource<ClusterObjectTypes[K]>;
+};
 
 export const CLUSTER_NETWORK: ClusterSources = {
   namespaces: { path: '/api/v1/namespaces', parse: parseNamespace },
@@ -37,7 +39,7 @@ export const CLUSTER_NETWORK: ClusterSources = {
 
 export const SECOND_NETWORK: ClusterSources = {
   ...CLUSTER_NETWORK,
-  pods: { ...CLUSTER_NETWORK.pods, parse: parseSecondPod },
+  pods: { ...CLUSTER_NETWORK.pods, parse: parseSecondNetworkPod },
   policies: {
     path: '/apis/k8s.cni.cncf.io/v1beta1/multi-networkpolicies',
     isOptional: true,

@@ -5,7 +5,7 @@
 import type { Feature } from '../../api/feature.js';
 import { NPC_NFT_TABLE } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
-import type { HostModules } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-modules.js';
 import { DELETE_TABLES } from '../compiler/render.js';
 import type { PolicyHost, PolicyService, PolicySource } from './policy-service.js';
 import { type FindEndpoint, policyRoutes } from './routes.js';
@@ -25,7 +25,7 @@ export interface NetworkPoliciesDeps {
   readonly version: string;
   readonly processEnv: Readonly<Record<string, string | undefined>>;
   readonly host: PolicyHost['network'];
-  readonly hostModules: HostModules;
+  readonly hostDeps: HostDeps;
   readonly findEndpoint: FindEndpoint;
 }
 
@@ -47,17 +47,17 @@ export interface NetworkPolicies
 /** Creates the feature. If policies are disabled, removes any leftover rules and returns null. */
 export async function createNetworkPolicies(
   { expectNpc, bridge, nickname, allowMulticast, kubernetes }: NetworkPoliciesConfig,
-  { env, version, processEnv, host, hostModules, findEndpoint }: NetworkPoliciesDeps,
+  { env, version, processEnv, host, hostDeps, findEndpoint }: NetworkPoliciesDeps,
 ): Promise<NetworkPolicies | null> {
   if (!expectNpc) {
-    await removeLeftoverRules(hostModules);
+    await removeLeftoverRules(hostDeps);
     return null;
   }
   const { PolicyService } = await import('./policy-service.js');
   const nodeName = processEnv['HOSTNAME'] || nickname;
   const isSecond = kubernetes?.isSecond ?? false;
   const service = new PolicyService(
-    { version, nodeName, bridge, allowMulticast, isSecond, twins: hostModules.twins },
+    { version, nodeName, bridge, allowMulticast, isSecond, twins: hostDeps.twins },
     { env },
   );
   return {
@@ -66,7 +66,7 @@ export async function createNetworkPolicies(
     fault: () => service.fault(),
     podAddresses: (pod) => service.podAddresses(pod),
     start: async (source) => {
-      await service.start({ network: host, hostModules }, source);
+      await service.start({ network: host, hostDeps }, source);
       env.scheduler.every(1000, 'network policies', () => service.check());
     },
     stop: () => service.stop(),
@@ -77,7 +77,7 @@ export async function createNetworkPolicies(
  * Deletes the rules left by an earlier run. They would otherwise stay until the next boot, and
  * apply to new pods that reuse old addresses.
  */
-async function removeLeftoverRules({ nft, netns }: HostModules): Promise<void> {
+async function removeLeftoverRules({ nft, netns }: HostDeps): Promise<void> {
   const exists = nft.listChains(netns.host).some(({ table }) => table === NPC_NFT_TABLE);
   if (exists) await nft.apply(netns.host, DELETE_TABLES);
 }

@@ -3,27 +3,27 @@
  * logged once and removed, along with its previous version. All other objects are still enforced.
  */
 import type { Env } from '../../core/env.js';
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
-import { clip } from '../../core/text.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import { truncateText } from '../../core/text.js';
 import type { ReflectorSink } from '../../kubernetes/client/reflector.js';
-import type { Cluster, Kind, Objects } from '../compiler/cluster.js';
-import { versionOf } from '../compiler/parse.js';
+import type { ClusterObjectKind, ClusterObjectTypes, ClusterState } from '../compiler/cluster.js';
+import { parseResourceVersion } from '../compiler/parse.js';
 import type { Parsed } from '../compiler/parse-parts.js';
 import type { ClusterSources } from './cluster-sources.js';
 import type { NpcCounters } from './counters.js';
 import type { ObjectProblem } from './report.js';
 
-export interface IntakeDeps {
+export interface ClusterObjectIntakeDeps {
   readonly sources: ClusterSources;
-  readonly cluster: Cluster;
-  readonly twins: Ipv6Twins;
+  readonly cluster: ClusterState;
+  readonly twins: Ipv6Mapping;
   readonly counters: NpcCounters;
   readonly env: Env;
   /** Called when the cluster state may have changed. */
   readonly onChange: () => void;
 }
 
-const NAMESPACED: ReadonlySet<Kind> = new Set(['pods', 'policies']);
+const NAMESPACED: ReadonlySet<ClusterObjectKind> = new Set(['pods', 'policies']);
 
 /**
  * Maximum number of problems to list in the status. Any further problems are only counted and
@@ -36,13 +36,13 @@ const MAX_PROBLEMS = 1000;
  */
 const MAX_LINES = 50;
 
-export class Intake {
-  readonly #deps: IntakeDeps;
+export class ClusterObjectIntake {
+  readonly #deps: ClusterObjectIntakeDeps;
   /** Current problems, keyed by kind and object name. BOUNDED by MAX_PROBLEMS. */
   readonly #problems = new Map<string, ObjectProblem>();
-  readonly #failing = new Map<Kind, string>();
+  readonly #failing = new Map<ClusterObjectKind, string>();
 
-  constructor(deps: IntakeDeps) {
+  constructor(deps: ClusterObjectIntakeDeps) {
     this.#deps = deps;
   }
 
@@ -54,7 +54,7 @@ export class Intake {
     return [...this.#failing].map(([kind, reason]) => ({ kind, reason }));
   }
 
-  sink<K extends Kind>(kind: K): ReflectorSink {
+  sink<K extends ClusterObjectKind>(kind: K): ReflectorSink {
     const { trim } = this.#deps.sources[kind];
     return {
       ...(trim === undefined ? {} : { trim }),
@@ -65,13 +65,13 @@ export class Intake {
     };
   }
 
-  #replaceAll<K extends Kind>(kind: K, raws: readonly unknown[]): void {
+  #replaceAll<K extends ClusterObjectKind>(kind: K, raws: readonly unknown[]): void {
     const { cluster, twins, onChange, sources } = this.#deps;
     const { parse, concerns = () => true } = sources[kind];
     for (const [key, problem] of this.#problems) {
       if (problem.kind === kind) this.#problems.delete(key);
     }
-    const objects: Objects[K][] = [];
+    const objects: ClusterObjectTypes[K][] = [];
     let lines = 0;
     for (const raw of raws.filter(concerns)) {
       const parsed = parse(raw, twins);
@@ -82,7 +82,7 @@ export class Intake {
     onChange();
   }
 
-  #set<K extends Kind>(kind: K, raw: unknown): void {
+  #set<K extends ClusterObjectKind>(kind: K, raw: unknown): void {
     const { cluster, twins, onChange, sources } = this.#deps;
     const { parse, concerns } = sources[kind];
     if (concerns?.(raw) === false) {
@@ -95,7 +95,7 @@ export class Intake {
     if (isChanged) onChange();
   }
 
-  #remove(kind: Kind, raw: unknown): void {
+  #remove(kind: ClusterObjectKind, raw: unknown): void {
     this.#problems.delete(problemKey(kind, objectName(raw)));
     if (this.#removeFrom(kind, raw)) this.#deps.onChange();
   }
@@ -104,7 +104,7 @@ export class Intake {
    * Removes an object using only its metadata, so that even an object that fails to parse can be
    * removed.
    */
-  #removeFrom(kind: Kind, raw: unknown): boolean {
+  #removeFrom(kind: ClusterObjectKind, raw: unknown): boolean {
     const { name, namespace, uid, version } = readMetadata(raw);
     const isNamespaced = NAMESPACED.has(kind);
     return this.#deps.cluster.delete(kind, {
@@ -116,7 +116,12 @@ export class Intake {
   }
 
   /** Records or clears the problem with a parsed object, and returns whether there is one. */
-  #recordProblem(kind: Kind, raw: unknown, parsed: Parsed<unknown>, shouldLog: boolean): boolean {
+  #recordProblem(
+    kind: ClusterObjectKind,
+    raw: unknown,
+    parsed: Parsed<unknown>,
+    shouldLog: boolean,
+  ): boolean {
     const name = objectName(raw);
     const key = problemKey(kind, name);
     if (parsed.ok && parsed.warnings.length === 0) {
@@ -128,7 +133,7 @@ export class Intake {
       name,
       skipped: !parsed.ok,
       code: parsed.ok ? 'corrected' : parsed.code,
-      reason: clip(parsed.ok ? parsed.warnings.join('; ') : parsed.reason, 300),
+      reason: truncateText(parsed.ok ? parsed.warnings.join('; ') : parsed.reason, 300),
     };
     const before = this.#problems.get(key);
     // Report each problem only once, because every pod status update would repeat it.
@@ -146,7 +151,7 @@ export class Intake {
     return true;
   }
 
-  #setFailing(kind: Kind, reason: string | null): void {
+  #setFailing(kind: ClusterObjectKind, reason: string | null): void {
     if (reason === null) this.#failing.delete(kind);
     else {
       this.#deps.counters.apiFailures += 1;
@@ -160,11 +165,11 @@ export class Intake {
   }
 }
 
-const problemKey = (kind: Kind, name: string): string => `${kind} ${name}`;
+const problemKey = (kind: ClusterObjectKind, name: string): string => `${kind} ${name}`;
 
 function objectName(raw: unknown): string {
   const { namespace, name } = readMetadata(raw);
-  return clip(namespace === '' ? name : `${namespace}/${name}`, 300);
+  return truncateText(namespace === '' ? name : `${namespace}/${name}`, 300);
 }
 
 function readMetadata(raw: unknown) {
@@ -173,6 +178,6 @@ function readMetadata(raw: unknown) {
     const value = metadata?.[key];
     return typeof value === 'string' ? value : '';
   };
-  const version = versionOf(metadata?.['resourceVersion']);
+  const version = parseResourceVersion(metadata?.['resourceVersion']);
   return { name: field('name'), namespace: field('namespace'), uid: field('uid'), version };
 }

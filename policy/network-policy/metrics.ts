@@ -6,11 +6,11 @@
 
 import {
   counter,
-  each,
   gauge,
   histogram,
   type MetricFamily,
-  metricsText,
+  renderMetrics,
+  samplesByLabel,
 } from '../../core/metrics.js';
 import { DELAY_BUCKETS_S } from './counters.js';
 import type { NpcReport } from './report.js';
@@ -33,29 +33,29 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
     ({ phase, fault }) => phase === 'enforcing' && fault === null,
   ),
   gauge(
-    'weavenpc_closed_ports',
+    'weavenpc_pods_awaiting_policy',
     'Local pods that are isolated until their network policies are applied.',
     ({ closedPorts }) => closedPorts,
   ),
   gauge(
     'weavenpc_objects',
     'Kubernetes objects known to the policy controller, by kind.',
-    ({ objects }) => each('kind', objects),
+    ({ objects }) => samplesByLabel('kind', objects),
   ),
   gauge(
-    'weavenpc_object_problems',
+    'weavenpc_invalid_objects',
     'Kubernetes objects that are currently skipped or corrected, by kind and error code.',
     ({ problems }) => problems.map(({ kind, code }) => [{ kind, code }, 1]),
   ),
   counter(
     'weavenpc_transactions_total',
     'Successful nftables transactions, by kind.',
-    ({ rules }) => each('kind', { change: rules.changeApplies, full: rules.fullApplies }),
+    ({ rules }) => samplesByLabel('kind', { change: rules.changeApplies, full: rules.fullApplies }),
   ),
   counter(
     'weavenpc_transaction_failures_total',
     'Failed nftables transactions and table reads, by error code.',
-    ({ rules }) => each('code', rules.failures),
+    ({ rules }) => samplesByLabel('code', rules.failures),
   ),
   counter(
     'weavenpc_repairs_total',
@@ -68,7 +68,7 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
     ({ api }) => api.failures,
   ),
   gauge(
-    'weavenpc_api_failing',
+    'weavenpc_failing_watches',
     'Number of resource kinds whose list or watch is currently failing.',
     ({ api }) => api.failing.length,
   ),
@@ -78,9 +78,9 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
     ({ linesSuppressed }) => linesSuppressed,
   ),
   counter(
-    'weavenpc_kernel_messages_lost_total',
+    'weavenpc_nflog_errors_total',
     'NFLOG queue overflows and malformed NFLOG messages.',
-    ({ lost }) => each('what', lost),
+    ({ lost }) => samplesByLabel('what', lost),
   ),
   [
     'histogram',
@@ -90,4 +90,5 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
   ],
 ];
 
-export const policyMetrics = (report: NpcReport): Promise<string> => metricsText(FAMILIES, report);
+export const policyMetrics = (report: NpcReport): Promise<string> =>
+  renderMetrics(FAMILIES, report);

@@ -2,19 +2,24 @@
  * Defines the command-line options for Kubernetes network policies, and builds their configuration.
  */
 import { DEFAULT_NPC_METRICS_ADDRESS } from '../../api/defaults.js';
-import { flag, listenAddress, type ValuesOf, value } from '../../core/option-spec.js';
+import {
+  flagOption,
+  listenAddress,
+  type ParsedOptions,
+  valueOption,
+} from '../../core/option-spec.js';
 
 export const networkPolicyOptions = {
-  'expect-npc': flag('enforce Kubernetes network policies on this node'),
-  'allow-mcast': flag('allow IP multicast to pods that a network policy isolates'),
-  'npc-metrics-addr': value(
+  'expect-npc': flagOption('enforce Kubernetes network policies on this node'),
+  'allow-mcast': flagOption('allow IP multicast to pods that a network policy isolates'),
+  'npc-metrics-addr': valueOption(
     listenAddress,
     'listen address for network policy metrics, if policies are enforced (empty to disable)',
     DEFAULT_NPC_METRICS_ADDRESS,
   ),
 };
 
-export function buildNetworkPolicyConfig(values: ValuesOf<typeof networkPolicyOptions>) {
+export function buildNetworkPolicyConfig(values: ParsedOptions<typeof networkPolicyOptions>) {
   return {
     /**
      * Whether network policies are enforced. New pods are isolated until their rules are applied.

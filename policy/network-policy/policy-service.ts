@@ -10,38 +10,38 @@
  * run's rules stay after the process exits.
  */
 
-import { METRICS_VALID_MS } from '../../api/limits.js';
+import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
+import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { type Ip, ipFromBytes } from '../../core/ip.js';
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
-import { reused } from '../../core/reuse-result.js';
-import type { KeptRules } from '../../host/firewall/filter-writer.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { ManagedTables } from '../../host/firewall/firewall-writer.js';
 import { linkLocalAddress, type PodPort } from '../../host/firewall/port-elements.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostModules } from '../../host/linux/host-modules.js';
-import type { FollowedKind } from '../../kubernetes/client/follower.js';
-import { Cluster, type Kind } from '../compiler/cluster.js';
-import { Compiler } from '../compiler/compiler.js';
+import type { HostDeps } from '../../host/linux/host-modules.js';
+import type { WatchedResource } from '../../kubernetes/client/resource-watcher.js';
+import { type ClusterObjectKind, ClusterState } from '../compiler/cluster.js';
+import { PolicyCompiler } from '../compiler/compiler.js';
 import { DELETE_FRAME_TABLE } from '../compiler/frame-rules.js';
 import type { PodPort as PolicyPort } from '../compiler/objects.js';
 import {
+  FIB_SUPPORT_PROBE,
   LOG_GROUP,
-  OWN_ADDRESSES_TEST,
-  renderAll,
-  renderChange,
-  TABLES,
+  NPC_TABLES,
+  renderRuleset,
+  renderRulesetChange,
 } from '../compiler/render.js';
-import { type OwnPackets, type Ruleset, startRuleset } from '../compiler/ruleset.js';
+import { type LocalPacketMatch, type Ruleset, startupRuleset } from '../compiler/ruleset.js';
 import { DropWatch } from '../drop-watch.js';
-import { InheritedConnections } from '../flush-conntrack.js';
+import { ConntrackFlusher } from '../flush-conntrack.js';
 import { PACKET_COPY_BYTES } from '../parse-flow.js';
 import { CLUSTER_NETWORK, SECOND_NETWORK } from './cluster-sources.js';
 import { NpcCounters } from './counters.js';
 import { DropLog } from './drop-log.js';
-import { Intake } from './intake.js';
+import { ClusterObjectIntake } from './intake.js';
 import { policyMetrics } from './metrics.js';
-import { faultOf, formatNpcReport, type NpcReport } from './report.js';
-import { dropReasons, explainByNames } from './verdicts.js';
+import { formatNpcReport, type NpcReport, notEnforcingReason } from './report.js';
+import { explainByNames, explainDrop } from './verdicts.js';
 
 /** A sysctl that exists only while IPVS is loaded. kube-proxy uses IPVS in some modes. */
 const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';
@@ -52,7 +52,7 @@ export interface PolicyOptions {
   readonly nodeName: string;
   readonly bridge: string;
   readonly allowMulticast: boolean;
-  readonly twins: Ipv6Twins;
+  readonly twins: Ipv6Mapping;
   /**
    * Whether Weave Net is a second network, in which case it enforces MultiNetworkPolicy objects
    * instead.
@@ -62,8 +62,8 @@ export interface PolicyOptions {
 
 /** The host services that are needed to enforce policies. */
 export interface PolicyHost {
-  readonly network: Pick<HostNetwork, 'filter' | 'portSecurity' | 'policyFault'>;
-  readonly hostModules: Pick<HostModules, 'sysctl' | 'netns'>;
+  readonly network: Pick<HostNetwork, 'filter' | 'portSecurity' | 'policyProblem'>;
+  readonly hostDeps: Pick<HostDeps, 'sysctl' | 'netns'>;
 }
 
 /** The API server watch that supplies the cluster's objects. */
@@ -75,26 +75,26 @@ export interface PolicySource {
 
 export class PolicyService {
   /** The resource kinds to watch for the lifetime of the process. */
-  readonly kinds: readonly FollowedKind[];
+  readonly kinds: readonly WatchedResource[];
   /**
    * Returns the metrics in Prometheus text format 0.0.4. The result is cached for up to a second.
    */
   readonly metrics: () => Promise<string>;
   readonly #options: PolicyOptions;
   readonly #env: Env;
-  readonly #cluster = new Cluster();
+  readonly #cluster = new ClusterState();
   readonly #counters = new NpcCounters();
-  readonly #intake: Intake;
+  readonly #intake: ClusterObjectIntake;
   readonly #drops: DropLog;
   readonly #dropWatch: DropWatch;
-  readonly #inherited: InheritedConnections;
+  readonly #inherited: ConntrackFlusher;
   /** Null until `start` is called. */
   #host: PolicyHost | null = null;
   #source: PolicySource | null = null;
-  #ruleKeeper: KeptRules<Ruleset> | null = null;
+  #ruleKeeper: ManagedTables<Ruleset> | null = null;
   /** Maps each of the router's pod ports to the compiler's representation of it. */
   #ports: ReadonlyMap<PodPort, PolicyPort> = new Map();
-  #ownPackets: OwnPackets | null = null;
+  #ownPackets: LocalPacketMatch | null = null;
   /** Whether the cluster's policies have been applied at least once since `start`. */
   #isEnforcing = false;
   #lastError: string | null = null;
@@ -104,7 +104,7 @@ export class PolicyService {
     this.#options = options;
     this.#env = env;
     const sources = options.isSecond ? SECOND_NETWORK : CLUSTER_NETWORK;
-    this.#intake = new Intake({
+    this.#intake = new ClusterObjectIntake({
       sources,
       cluster: this.#cluster,
       twins: options.twins,
@@ -112,19 +112,23 @@ export class PolicyService {
       env,
       onChange: () => this.#handleChange(),
     });
-    this.kinds = (Object.keys(sources) as Kind[]).map((kind) => {
+    this.kinds = (Object.keys(sources) as ClusterObjectKind[]).map((kind) => {
       const { path, isOptional = false } = sources[kind];
       return { path, isOptional, sink: this.#intake.sink(kind) };
     });
-    const explain = dropReasons.bind(null, this.#cluster);
+    const explain = explainDrop.bind(null, this.#cluster);
     this.#drops = new DropLog({ log, explain }, clock.nowMs());
     this.#dropWatch = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
       env,
       onPacket: ({ payload, prefix }) => this.#drops.handlePacket(payload, prefix, clock.nowMs()),
       onLost: (what) => this.#counters.addLost(what),
     });
-    this.#inherited = new InheritedConnections(env);
-    this.metrics = reused(async () => policyMetrics(this.report()), METRICS_VALID_MS, clock);
+    this.#inherited = new ConntrackFlusher(env);
+    this.metrics = cacheResult(
+      async () => policyMetrics(this.report()),
+      METRICS_CACHE_TTL_MS,
+      clock,
+    );
   }
 
   /**
@@ -133,17 +137,17 @@ export class PolicyService {
   async start(host: PolicyHost, source: PolicySource): Promise<void> {
     const { nodeName, bridge, allowMulticast } = this.#options;
     const { log } = this.#env;
-    const compiler = new Compiler(this.#cluster, nodeName, { allowMulticast });
+    const compiler = new PolicyCompiler(this.#cluster, nodeName, { allowMulticast });
     this.#host = host;
     this.#source = source;
     await this.#checkIpvs();
     this.#ruleKeeper = host.network.filter.keep<Ruleset>({
-      tables: TABLES,
+      tables: NPC_TABLES,
       rules: {
-        start: () => startRuleset({ bridge, allowMulticast, ownPackets: this.#ownPackets }),
+        start: () => startupRuleset({ bridge, allowMulticast, ownPackets: this.#ownPackets }),
         compile: () => ({ ...compiler.compile(), ownPackets: this.#ownPackets }),
-        renderAll,
-        renderChange: (before, after) => renderChange(before, after) || null,
+        renderAll: renderRuleset,
+        renderChange: (before, after) => renderRulesetChange(before, after) || null,
       },
       observer: {
         applied: ({ state, full, waitedMs }) => {
@@ -174,7 +178,7 @@ export class PolicyService {
 
   /** Reads the drop log and checks for IPVS. Call this every second. */
   async check(): Promise<void> {
-    this.#dropWatch.take();
+    this.#dropWatch.poll();
     if (await this.#checkIpvs()) this.#ruleKeeper?.handleChange();
   }
 
@@ -193,7 +197,7 @@ export class PolicyService {
 
   /** Returns the reason why policies are not being enforced, or null if they are. */
   fault(): string | null {
-    return faultOf({ ...this.#state(), lastError: this.#lastError });
+    return notEnforcingReason({ ...this.#state(), lastError: this.#lastError });
   }
 
   /** Returns the output of `weave status npc`. */
@@ -242,7 +246,7 @@ export class PolicyService {
   #open(known: readonly PolicyPort[]): void {
     const ports = [...this.#ports].flatMap(([port, one]) => (known.includes(one) ? [port] : []));
     if (ports.length === 0) return;
-    this.#inherited.end(new Set(ports.flatMap(({ addresses }) => addresses)));
+    this.#inherited.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
     this.#host?.network.portSecurity.open(ports);
   }
 
@@ -252,12 +256,12 @@ export class PolicyService {
    */
   async #checkIpvs(): Promise<boolean> {
     if (this.#host === null) return false;
-    const { network, hostModules } = this.#host;
-    const hasIpvs = hostModules.sysctl.read(hostModules.netns.host, IPVS_SYSCTL) !== null;
+    const { network, hostDeps } = this.#host;
+    const hasIpvs = hostDeps.sysctl.read(hostDeps.netns.host, IPVS_SYSCTL) !== null;
     if (hasIpvs === (this.#ownPackets !== null)) return false;
     if (!hasIpvs) this.#ownPackets = null;
     else {
-      const test = network.filter.apply(OWN_ADDRESSES_TEST);
+      const test = network.filter.apply(FIB_SUPPORT_PROBE);
       this.#ownPackets = await test.then(
         () => 'addresses',
         () => 'sockets',
@@ -277,7 +281,7 @@ export class PolicyService {
     return {
       phase: this.#isEnforcing ? 'enforcing' : this.#ruleKeeper === null ? 'starting' : 'waiting',
       settled: this.#ruleKeeper?.isSettled ?? false,
-      fault: this.#host?.network.policyFault ?? null,
+      fault: this.#host?.network.policyProblem ?? null,
     };
   }
 

@@ -96,7 +96,7 @@ export function formatNpcReport(report: NpcReport): string {
 }
 
 /** Returns the reason why policies are not being enforced, or null if they are. */
-export function faultOf({
+export function notEnforcingReason({
   phase,
   fault,
   lastError,

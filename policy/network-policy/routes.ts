@@ -1,9 +1,9 @@
 /** Defines the HTTP API routes for network policies. All of them are read-only. */
-import type { Endpoint } from '../../api/find-endpoint.js';
+import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import { ApiPath } from '../../api/http-paths.js';
 import { type ExplainReply, PolicyEndpoints } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
-import { send } from '../../core/io/http-routes.js';
+import { sendResponse } from '../../core/io/http-routes.js';
 import { getRoute, type Route, sendText } from '../../core/io/route-helpers.js';
 import { toIp } from '../../core/ip.js';
 
@@ -16,7 +16,7 @@ export interface PolicyControl {
 }
 
 /** Looks up a host or workload by name, as `GET /endpoint` does. */
-export type FindEndpoint = (name: string) => Promise<Endpoint>;
+export type FindEndpoint = (name: string) => Promise<ResolvedEndpoint>;
 
 export function policyRoutes(policies: PolicyControl, findEndpoint: FindEndpoint): Route[] {
   const podOrAddress = async (end: string): Promise<string> =>
@@ -39,7 +39,12 @@ export function policyRoutes(policies: PolicyControl, findEndpoint: FindEndpoint
       path: ApiPath.metrics,
       listeners: ['policy-metrics'],
       handle: async (_request, reply) =>
-        send(reply, 200, 'text/plain; version=0.0.4; charset=utf-8', await policies.metrics()),
+        sendResponse(
+          reply,
+          200,
+          'text/plain; version=0.0.4; charset=utf-8',
+          await policies.metrics(),
+        ),
     },
   ];
 }

@@ -2,18 +2,18 @@
  * Translates between pod names and addresses for human-readable verdicts: the output of `weave npc
  * explain`, and the log line for a dropped connection.
  */
-import { invalidPort, parsePort } from '../../api/policies.js';
+import { invalidPortError, parsePort } from '../../api/policies.js';
 import { RequestError } from '../../core/errors.js';
-import { familyOf, type Ip, toIp } from '../../core/ip.js';
-import type { Cluster } from '../compiler/cluster.js';
-import { type Explanation, explain } from '../compiler/explain.js';
+import { type Ip, ipFamily, toIp } from '../../core/ip.js';
+import type { ClusterState } from '../compiler/cluster.js';
+import { explainConnection, type PolicyExplanation } from '../compiler/explain.js';
 import {
-  hasPolicies,
-  keyOf,
+  isSubjectToPolicies,
   type Node,
+  namespacedName,
   type Pod,
   type Protocol,
-  selects,
+  selectorMatches,
 } from '../compiler/objects.js';
 import type { PacketFlow } from '../parse-flow.js';
 import type { DropReasons } from './drop-log.js';
@@ -26,15 +26,15 @@ import type { DropReasons } from './drop-log.js';
  * @throws {RequestError} If a pod is unknown or has no address, or if the port is invalid.
  */
 export function explainByNames(
-  cluster: Cluster,
+  cluster: ClusterState,
   from: string,
   to: string,
   port: string,
-): Explanation {
+): PolicyExplanation {
   const [sources, targets] = [endpoint(cluster, from), endpoint(cluster, to)];
   const pair = sources.addresses.flatMap((source) =>
     targets.addresses
-      .filter((target) => familyOf(target) === familyOf(source))
+      .filter((target) => ipFamily(target) === ipFamily(source))
       .map((target) => ({ source, target })),
   )[0];
   if (pair === undefined) {
@@ -42,22 +42,22 @@ export function explainByNames(
   }
   const notes = [sources, targets].flatMap(({ pod }) =>
     pod?.hostNetwork
-      ? [`${keyOf(pod)} is on the host network, so policies do not apply to it`]
+      ? [`${namespacedName(pod)} is on the host network, so policies do not apply to it`]
       : [],
   );
   const node = nodeAt(cluster, pair.source);
   const target = podAt(cluster, pair.target);
   if (node !== null && target?.node === node.name) {
-    const line = `${node.name} hosts ${keyOf(target)}, so it can always reach that pod`;
+    const line = `${node.name} hosts ${namespacedName(target)}, so it can always reach that pod`;
     return { allowed: true, lines: [line, ...notes] };
   }
-  const bridge = node?.bridges.find((one) => familyOf(one) === familyOf(pair.source));
+  const bridge = node?.bridges.find((one) => ipFamily(one) === ipFamily(pair.source));
   if (bridge !== undefined && target !== null) {
     notes.push(`${node?.name} reaches pods on other nodes from its bridge address, ${bridge}`);
   }
   const source = (target !== null && bridge) || pair.source;
   const attempt = { from: source, to: pair.target, ...resolvePort(port, targets.pod) };
-  const { allowed, lines } = explain(cluster, attempt);
+  const { allowed, lines } = explainConnection(cluster, attempt);
   return { allowed, lines: [...lines, ...notes] };
 }
 
@@ -66,7 +66,7 @@ interface Endpoint {
   readonly addresses: readonly Ip[];
 }
 
-function endpoint(cluster: Cluster, text: string): Endpoint {
+function endpoint(cluster: ClusterState, text: string): Endpoint {
   if (!text.includes('/')) {
     const ip = toIp(text);
     if (ip !== null) return { pod: podAt(cluster, ip), addresses: [ip] };
@@ -87,7 +87,7 @@ function resolvePort(text: string, target: Pod | null): { protocol: Protocol; po
   const { number, name, protocol } = parsePort(text === '' ? '80' : text);
   const named = target?.ports.find((one) => one.name === name && one.protocol === protocol);
   const port = named?.number ?? number;
-  if (port === null) throw invalidPort(text);
+  if (port === null) throw invalidPortError(text);
   return { protocol, port };
 }
 
@@ -95,7 +95,7 @@ function resolvePort(text: string, target: Pod | null): { protocol: Protocol; po
  * Identifies the pods and policies involved in a dropped flow. `prefix` is the NFLOG prefix, which
  * names the direction.
  */
-export function dropReasons(cluster: Cluster, flow: PacketFlow, prefix: string): DropReasons {
+export function explainDrop(cluster: ClusterState, flow: PacketFlow, prefix: string): DropReasons {
   const [from, to] = [podAt(cluster, flow.source), podAt(cluster, flow.destination)];
   const direction = prefix === 'ingress' || prefix === 'egress' ? prefix : null;
   const isolated = direction === 'ingress' ? to : direction === 'egress' ? from : null;
@@ -103,28 +103,29 @@ export function dropReasons(cluster: Cluster, flow: PacketFlow, prefix: string):
   if (isolated !== null && direction !== null) {
     for (const policy of cluster.policies.values()) {
       const applies = policy.namespace === isolated.namespace && policy[direction] !== null;
-      if (applies && selects(policy.pods, isolated.labels)) policies.push(keyOf(policy));
+      if (applies && selectorMatches(policy.pods, isolated.labels))
+        policies.push(namespacedName(policy));
     }
   }
   return {
-    from: from === null ? (nodeAt(cluster, flow.source)?.name ?? null) : keyOf(from),
-    to: to === null ? null : keyOf(to),
+    from: from === null ? (nodeAt(cluster, flow.source)?.name ?? null) : namespacedName(from),
+    to: to === null ? null : namespacedName(to),
     direction,
     policies,
   };
 }
 
 /** Returns the node that has the given node address or bridge address, or null if there is none. */
-function nodeAt(cluster: Cluster, address: Ip): Node | null {
+function nodeAt(cluster: ClusterState, address: Ip): Node | null {
   for (const node of cluster.nodes.values()) {
     if (node.bridges.includes(address) || node.addresses.includes(address)) return node;
   }
   return null;
 }
 
-function podAt(cluster: Cluster, address: Ip): Pod | null {
+function podAt(cluster: ClusterState, address: Ip): Pod | null {
   for (const pod of cluster.pods.values()) {
-    if (hasPolicies(pod) && pod.addresses.includes(address)) return pod;
+    if (isSubjectToPolicies(pod) && pod.addresses.includes(address)) return pod;
   }
   return null;
 }

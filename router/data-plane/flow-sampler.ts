@@ -78,11 +78,11 @@ export class FlowSampler {
       }
       try {
         const { oneOf } = source;
-        const count = source.samples.receive((head) => table.note(head, oneOf));
+        const count = source.samples.receive((head) => table.addSample(head, oneOf));
         if (count > TARGET_SAMPLES)
           source.oneOf *= 2 ** Math.ceil(Math.log2(count / TARGET_SAMPLES));
         else if (count < TARGET_SAMPLES / 4 && oneOf > 1) source.oneOf /= 2;
-        if (source.oneOf !== oneOf) source.samples.takeOneOf(source.oneOf);
+        if (source.oneOf !== oneOf) source.samples.setSamplingRate(source.oneOf);
       } catch {
         // The device is down or was deleted, which is logged elsewhere.
         this.#close(source);

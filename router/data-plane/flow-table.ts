@@ -2,7 +2,7 @@
 import { ipFromBytes } from '../../core/ip.js';
 
 /** The measurement period. The last complete period is reported while the next one is measured. */
-export const PERIOD_MS = 5_000;
+export const FLOW_PERIOD_MS = 5_000;
 /**
  * Maximum number of flows per period. Large flows are likely to be sampled before the table fills
  * up.
@@ -53,7 +53,7 @@ export class FlowTable {
    * @param head The first bytes of an Ethernet frame that carries IPv4 or IPv6.
    * @param weight The number of frames that the sample represents.
    */
-  note(head: Uint8Array, weight: number): void {
+  addSample(head: Uint8Array, weight: number): void {
     const flow = parseHead(head);
     if (flow === null) return;
     const key = `${flow.source} ${flow.destination} ${flow.service}`;
@@ -67,7 +67,7 @@ export class FlowTable {
   /** Starts a new period if the current one has ended. Call it periodically. */
   handleTimeout(nowMs: number): void {
     const elapsedMs = nowMs - this.#startedMs;
-    if (elapsedMs < PERIOD_MS) return;
+    if (elapsedMs < FLOW_PERIOD_MS) return;
     this.#complete = [...this.#counted.values()]
       .sort((a, b) => b.bytes - a.bytes)
       .map(({ bytes, ...flow }) => ({

@@ -12,9 +12,9 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { Shutdown } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { Lane } from '../../fastdp/io/lanes/lane.js';
-import { startLanes, usualLanes } from '../../fastdp/io/lanes/start-lanes.js';
+import { defaultLaneCount, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
 import { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
-import { Steering } from '../../fastdp/io/steering.js';
+import { QueueSteering } from '../../fastdp/io/steering.js';
 import {
   DEFAULT_TAP_NAME,
   type HostNetwork,
@@ -29,13 +29,13 @@ import { KernelTests } from './kernel-tests.js';
 import { dataPlaneMetrics } from './metrics.js';
 import { probeDevice } from './probe-device.js';
 import {
+  collectDataPlaneReportInput,
   type DataPlaneReportInput,
   type OverlayStatus,
   reportFlows,
-  reportInput,
 } from './report.js';
 import type { DataPlaneState } from './state.js';
-import { reviewDataPlane } from './warnings.js';
+import { updateDataPlaneWarnings } from './warnings.js';
 
 /** The part of the run context that the data plane uses. */
 export interface DataPlaneContext {
@@ -77,7 +77,7 @@ export interface DataPlane extends Feature {
    * Updates the health warnings from a result of `status`. `mesh` is used to look up peer
    * nicknames.
    */
-  review(status: OverlayStatus | null, mesh: MeshStatus): void;
+  updateWarnings(status: OverlayStatus | null, mesh: MeshStatus): void;
   /** Combines a result of `status` with the kernel's counters. */
   reportInput(status: OverlayStatus | null): DataPlaneReportInput;
   /** Returns whether a probe frame passes through the TAP device. */
@@ -113,8 +113,8 @@ export async function startDataPlane(
       return { extras: { Flows: flows && reportFlows(flows) } };
     },
     status: singleFlight(() => overlay.status().catch(() => null)),
-    review: (status, mesh) => reviewDataPlane(env.health, status, mesh),
-    reportInput: (status) => reportInput(status, overlay, kernel),
+    updateWarnings: (status, mesh) => updateDataPlaneWarnings(env.health, status, mesh),
+    reportInput: (status) => collectDataPlaneReportInput(status, overlay, kernel),
     probeDevice: () => probeDevice(overlay),
     startSampling: () => {
       if (config.sampleFlows) sampler.start();
@@ -122,7 +122,7 @@ export async function startDataPlane(
     },
     storePassedTests: () => {
       const passed = { offloads: overlay.hasPassedTest, forwarding: kernel.overlay !== null };
-      store.update({ passedTests: kernelTests.records(passed) });
+      store.update({ passedSelfTests: kernelTests.records(passed) });
     },
   };
 }
@@ -139,7 +139,7 @@ async function startOverlay(
   const { config, hasPassword, shutdown, env } = context;
   const { host, port, disabled } = config;
   const { log, health } = env;
-  const wanted = hasPassword ? (config.lanes ?? usualLanes()) : 0;
+  const wanted = hasPassword ? (config.lanes ?? defaultLaneCount()) : 0;
   const count = Math.min(wanted, config.maxLanes);
   const steering = count === 0 ? null : openSteering(context);
   const options = {
@@ -165,9 +165,9 @@ async function startOverlay(
   return { overlay, lanes: lanes ?? [] };
 }
 
-function openSteering({ shutdown, env }: DataPlaneContext): Steering | null {
+function openSteering({ shutdown, env }: DataPlaneContext): QueueSteering | null {
   try {
-    const steering = new Steering();
+    const steering = new QueueSteering();
     shutdown.add('lane steering', () => steering.close());
     return steering;
   } catch (error) {

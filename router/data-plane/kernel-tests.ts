@@ -21,7 +21,7 @@ export class KernelTests {
   }
 
   isPassed(test: KernelTest): boolean {
-    return this.#store.state.passedTests.includes(this.#record(test));
+    return this.#store.state.passedSelfTests.includes(this.#record(test));
   }
 
   /** Returns the strings to store for the tests that have passed, in this run or an earlier one. */

@@ -1,6 +1,12 @@
 /** The Prometheus metrics of the data plane. Source: docs/reference/metrics.md 4. */
 import type { Report, ReportExtras } from '../../api/report.js';
-import { counter, each, gauge, type MetricFamily, type Sample } from '../../core/metrics.js';
+import {
+  counter,
+  gauge,
+  type MetricFamily,
+  type MetricSample,
+  samplesByLabel,
+} from '../../core/metrics.js';
 
 export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
   counter(
@@ -29,19 +35,19 @@ export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
     ({ WeaveNet: own }) => own?.DataPlane?.FramesInjected,
   ),
   counter(
-    'weave_seals_total',
+    'weave_datagrams_encrypted_total',
     'Total number of datagrams encrypted.',
     ({ WeaveNet: own }) => own?.DataPlane?.DatagramsSealed,
   ),
   counter(
-    'weave_opens_total',
+    'weave_datagrams_decrypted_total',
     'Total number of datagrams decrypted.',
     ({ WeaveNet: own }) => own?.DataPlane?.DatagramsOpened,
   ),
   counter(
-    'weave_key_changes_total',
+    'weave_rekeys_total',
     'Total number of data plane key rotations.',
-    ({ WeaveNet: own }) => own?.DataPlane?.KeyChanges,
+    ({ WeaveNet: own }) => own?.DataPlane?.Rekeys,
   ),
   counter(
     'weave_mss_clamped_total',
@@ -59,12 +65,12 @@ export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
     ({ WeaveNet: own }) => own?.DataPlane?.MacsNotLearnt,
   ),
   counter(
-    'weave_address_questions_directed_total',
+    'weave_arp_unicast_requests_total',
     'ARP requests and neighbour solicitations sent only to the owner of the address instead of being flooded.',
-    ({ WeaveNet: own }) => own?.DataPlane?.OwnersAsked,
+    ({ WeaveNet: own }) => own?.DataPlane?.UnicastArpRequests,
   ),
   counter('weave_drops_total', 'Frames and datagrams dropped, by reason.', ({ WeaveNet: own }) =>
-    each('reason', own?.DataPlane?.Drops),
+    samplesByLabel('reason', own?.DataPlane?.Drops),
   ),
   gauge(
     'weave_offload_enabled',
@@ -81,16 +87,16 @@ export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
     ({ WeaveNet: own }) => own?.Fastdp?.Enabled === true,
   ),
   counter(
-    'weave_fastdp_refused_total',
+    'weave_fastdp_drops_total',
     'Received VXLAN frames that were dropped, by reason.',
-    ({ WeaveNet: own }) => each('reason', own?.Fastdp?.Refused),
+    ({ WeaveNet: own }) => samplesByLabel('reason', own?.Fastdp?.Refused),
   ),
 ];
 
 type Traffic = NonNullable<ReportExtras['DataPlane']>['Traffic'][number];
 
 function perPeer(read: (traffic: Traffic) => readonly [sent: number, received: number]) {
-  return ({ WeaveNet: own }: Report): Sample[] =>
+  return ({ WeaveNet: own }: Report): MetricSample[] =>
     (own?.DataPlane?.Traffic ?? []).flatMap((traffic) => {
       const [sent, received] = read(traffic);
       const peer = traffic.Peer;

@@ -4,9 +4,9 @@
  */
 
 import type { ReportExtras } from '../../api/report.js';
-import { mapOf } from '../../core/exact-json.js';
+import { toGoMap } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { printable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/text.js';
 import type { OffloadState } from '../../fastdp/io/offloads.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
 import type { KernelStatus } from '../../fastdp/kernel/io/kernel-overlay.js';
@@ -35,7 +35,7 @@ export interface DataPlaneReportInput {
   readonly diagnostics: Readonly<Record<string, unknown>>;
 }
 
-export function reportInput(
+export function collectDataPlaneReportInput(
   status: OverlayStatus | null,
   overlay: SleeveOverlay,
   kernel: KernelForwarding,
@@ -64,17 +64,17 @@ export function reportDataPlane(
     FramesInjected: dataPlane.framesInjected,
     DatagramsSealed: dataPlane.datagramsSealed,
     DatagramsOpened: dataPlane.datagramsOpened,
-    KeyChanges: dataPlane.keyChanges,
+    Rekeys: dataPlane.keyChanges,
     MacMoves: dataPlane.macMoves,
     MacsNotLearnt: dataPlane.macsNotLearnt,
-    OwnersAsked: dataPlane.ownersAsked,
+    UnicastArpRequests: dataPlane.unicastArpRequests,
     MssClamped: dataPlane.mssClamped,
     Offloads: offloads.map(({ name, enabled, reason }) => ({
       Name: name,
       Enabled: enabled,
       Reason: reason,
     })),
-    Drops: mapOf(dataPlane.drops),
+    Drops: toGoMap(dataPlane.drops),
     Traffic: dataPlane.traffic.map((traffic) => ({
       Peer: formatPeerName(traffic.peer),
       NickName: names.get(traffic.peer) ?? '',
@@ -97,12 +97,14 @@ export function reportFlows(flows: readonly Flow[]): NonNullable<ReportExtras['F
   }));
 }
 
-export function reportKernel(input: KernelReportInput): NonNullable<ReportExtras['Fastdp']> {
+export function reportKernelForwarding(
+  input: KernelReportInput,
+): NonNullable<ReportExtras['Fastdp']> {
   const { reason, status } = input;
   return {
     Enabled: status !== null,
     Reason: reason,
-    Refused: mapOf<number>(status?.refused ?? {}),
+    Refused: toGoMap<number>(status?.refused ?? {}),
   };
 }
 
@@ -110,12 +112,14 @@ export function reportKernel(input: KernelReportInput): NonNullable<ReportExtras
  * Returns the reason why a connection does not use kernel forwarding, or null if it does or has no
  * overlay yet.
  */
-export function fastdpFault(
+export function fastdpUnavailableReason(
   { overlay, overlayFault }: ConnectionStatus,
   kernel: KernelReportInput | null,
 ): string | null {
   if (overlay === null || overlay === 'fastdp' || kernel === null) return null;
-  return printable((kernel.status === null ? kernel.reason : overlayFault) ?? 'unknown reason');
+  return escapeUnprintable(
+    (kernel.status === null ? kernel.reason : overlayFault) ?? 'unknown reason',
+  );
 }
 
 /** Adds the kernel's per-peer traffic counters to those of the userspace data plane. */

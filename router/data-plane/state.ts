@@ -3,7 +3,7 @@ import { z } from 'zod';
 
 export const dataPlaneState = z.object({
   /** The kernel self-tests that have passed and can be skipped. See kernel-tests.ts. */
-  passedTests: z.array(z.string()).default([]),
+  passedSelfTests: z.array(z.string()).default([]),
 });
 
 export type DataPlaneState = z.infer<typeof dataPlaneState>;

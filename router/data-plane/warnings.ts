@@ -7,7 +7,7 @@ import type { DataPlaneStatus } from '../../fastdp/status.js';
 import type { MeshStatus } from '../../mesh/status.js';
 
 /** Updates the data plane's warnings. `dataPlane` is null if the data plane is not responding. */
-export function reviewDataPlane(
+export function updateDataPlaneWarnings(
   health: Health,
   dataPlane:
     | (Pick<DataPlaneStatus, 'contestedMacs'> & { readonly offloads: readonly OffloadState[] })

@@ -6,7 +6,7 @@ import { ownerOfTcpSocket } from '../../sys/netlink/socket-owner.js';
  * Returns the UID that owns the client's socket, or null if the client is remote or has already
  * closed it.
  */
-export function callerOf(socket: Socket): number | null {
+export function lookUpClientUid(socket: Socket): number | null {
   const { remoteAddress, remotePort, localAddress, localPort } = socket;
   if (remoteAddress === undefined || remotePort === undefined) return null;
   if (localAddress === undefined || localPort === undefined) return null;

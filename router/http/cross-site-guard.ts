@@ -8,21 +8,27 @@ export interface GuardedHeaders {
   readonly origin?: string | undefined;
   readonly fetchSite?: string | undefined;
   /** Whether the request is a top-level navigation, whose response the linking page cannot read. */
-  readonly isVisit?: boolean;
+  readonly isNavigation?: boolean;
 }
 
-export type Refusal = { readonly reason: 'foreign-origin' | 'foreign-host'; readonly text: string };
+export type CrossSiteRejection = {
+  readonly reason: 'foreign-origin' | 'foreign-host';
+  readonly text: string;
+};
 
 /**
  * Returns the reason for rejecting a request, or null if it is allowed.
  * @param checkHost Whether to check the Host header. Pass false where domain names are legitimate:
  *   on Unix sockets, and on read-only listeners that are exposed to the network.
  */
-export function refuse(headers: GuardedHeaders, checkHost: boolean): Refusal | null {
-  const { host, origin, fetchSite, isVisit = false } = headers;
+export function checkCrossSiteRequest(
+  headers: GuardedHeaders,
+  checkHost: boolean,
+): CrossSiteRejection | null {
+  const { host, origin, fetchSite, isNavigation = false } = headers;
   const foreignOrigin = origin !== undefined && origin !== `http://${host}`;
   const isFromElsewhere = fetchSite === 'cross-site' || fetchSite === 'same-site';
-  if (foreignOrigin || (isFromElsewhere && !isVisit)) {
+  if (foreignOrigin || (isFromElsewhere && !isNavigation)) {
     return {
       reason: 'foreign-origin',
       text: 'cross-origin requests from web pages are not allowed',

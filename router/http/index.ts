@@ -3,11 +3,11 @@
  * delay the first connections to peers.
  */
 import type { Env } from '../../core/env.js';
-import { offer } from '../../core/io/optional-listeners.js';
+import { openOptionalListener } from '../../core/io/optional-listeners.js';
 import type { Route } from '../../core/io/route-helpers.js';
 import type { Shutdown } from '../../core/shutdown.js';
 import type { RouterConfig } from '../options/router-config.js';
-import { callerOf } from './caller-uid.js';
+import { lookUpClientUid } from './caller-uid.js';
 import { ApiCounters } from './counters.js';
 import type { ApiServer } from './server.js';
 
@@ -34,9 +34,9 @@ export function createApi({ config, env, shutdown }: ApiContext): Api {
     fault: () => server?.fault ?? null,
     start: async (routes) => {
       const { ApiServer } = await import('./server.js');
-      const checkedCaller = config.httpChanges === 'root' ? callerOf : null;
-      server = new ApiServer(config, { routes, counters, callerOf: checkedCaller, log });
-      await server.start((option, open) => offer(option, open, env));
+      const checkedCaller = config.httpChanges === 'root' ? lookUpClientUid : null;
+      server = new ApiServer(config, { routes, counters, lookUpClientUid: checkedCaller, log });
+      await server.start((option, open) => openOptionalListener(option, open, env));
       shutdown.add('control API', () => server?.close());
       log.info('control API is listening', { addresses: server.addresses.join(' ') });
     },

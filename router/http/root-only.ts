@@ -3,7 +3,7 @@
 /** The read-only HTTP methods. */
 const READ_ONLY_METHODS: ReadonlySet<string> = new Set(['GET', 'HEAD', 'OPTIONS']);
 
-export const ONLY_ROOT =
+export const ROOT_REQUIRED_MESSAGE =
   'only root may make changes through this API; use sudo, or start the router with --http-changes any';
 
 /**
@@ -11,7 +11,7 @@ export const ONLY_ROOT =
  * @param clientUid Returns the client's UID, or null if the client is unknown or remote.
  * @param routerUid The UID that the router runs as.
  */
-export function mayRequest(
+export function isRequestAllowed(
   method: string,
   clientUid: () => number | null,
   routerUid: number,

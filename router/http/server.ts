@@ -5,11 +5,16 @@
  * Source: docs/reference/http-api.md 1, 9.
  */
 
-import { type Listening, listen } from '../../core/io/listen.js';
-import type { Offer } from '../../core/io/optional-listeners.js';
+import { type HttpListener, listen } from '../../core/io/listen.js';
+import type { OptionalListenerName } from '../../core/io/optional-listeners.js';
 import type { ListenerKind } from '../../core/io/route-helpers.js';
 import { isLoopback, type ListenAddress } from '../../core/listen-address.js';
-import { type ApiServerDeps, answerApi, type RequestChecks, routesOn } from './answer-requests.js';
+import {
+  type ApiServerDeps,
+  createApiHandler,
+  type RequestChecks,
+  routesForListener,
+} from './request-handler.js';
 
 export interface ApiServerOptions {
   /** The listen addresses. Null disables a listener. */
@@ -20,12 +25,12 @@ export interface ApiServerOptions {
   readonly socketPath: string | null;
 }
 
-type ListenerOpener = (option: Offer, open: () => Promise<void>) => Promise<void>;
+type ListenerOpener = (option: OptionalListenerName, open: () => Promise<void>) => Promise<void>;
 
 export class ApiServer {
   readonly #options: ApiServerOptions;
   readonly #deps: ApiServerDeps;
-  #listening: Listening[] = [];
+  #listening: HttpListener[] = [];
 
   constructor(options: ApiServerOptions, deps: ApiServerDeps) {
     this.#options = options;
@@ -53,9 +58,9 @@ export class ApiServer {
     const { http, socketPath, status, metrics, policyMetrics = null } = this.#options;
     const socket = socketPath === null ? null : ({ kind: 'unix', path: socketPath } as const);
     // Unix sockets are protected by their file mode, so only TCP clients need a UID check.
-    const callerOf = http?.kind === 'tcp' ? this.#deps.callerOf : null;
+    const lookUpClientUid = http?.kind === 'tcp' ? this.#deps.lookUpClientUid : null;
     const listeners = [
-      ['http-addr', http, 'control', { host: true, callerOf, socketPath }],
+      ['http-addr', http, 'control', { host: true, lookUpClientUid, socketPath }],
       ['socket', socket, 'control', {}],
       ['status-addr', status, 'status', { host: isLoopback(status) }],
       ['metrics-addr', metrics, 'metrics', {}],
@@ -80,7 +85,11 @@ export class ApiServer {
 
   async #listen(address: ListenAddress, kind: ListenerKind, checks: RequestChecks): Promise<void> {
     const host = checks.host === true && address.kind === 'tcp';
-    const handler = answerApi(routesOn(kind, this.#deps.routes), { ...checks, host }, this.#deps);
+    const handler = createApiHandler(
+      routesForListener(kind, this.#deps.routes),
+      { ...checks, host },
+      this.#deps,
+    );
     const onMalformed = (code: string): void => {
       const slow = code === 'ERR_HTTP_REQUEST_TIMEOUT';
       this.#deps.counters.reject(slow ? 'timeout' : 'malformed');

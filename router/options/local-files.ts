@@ -4,7 +4,7 @@
  */
 import { closeSync, fstatSync, lstatSync, openSync, readFileSync } from 'node:fs';
 import { errorCode } from '../../core/errors.js';
-import type { FileReading } from './password.js';
+import type { FileReadResult } from './password.js';
 
 /** Larger files are rejected. */
 const MAX_FILE_BYTES = 1024 * 1024;
@@ -13,7 +13,7 @@ const MAX_FILE_BYTES = 1024 * 1024;
  * Reads a text file. Errors are returned, not thrown, so that the caller can report them with the
  * option's name.
  */
-export function readLocalFile(path: string): FileReading {
+export function readLocalFile(path: string): FileReadResult {
   let fd: number | null = null;
   try {
     fd = openSync(path, 'r');

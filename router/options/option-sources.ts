@@ -7,12 +7,12 @@ import { createRequire } from 'node:module';
 import { closestWord } from '../../core/did-you-mean.js';
 import { ConfigError } from '../../core/errors.js';
 import type { Setting, Settings } from '../../core/option-spec.js';
-import { absentOptions, type OptionName, optionSpecs } from './option-table.js';
+import { type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
 
 function isSwitch(option: string): boolean | undefined {
   const spec = Object.hasOwn(optionSpecs, option)
     ? optionSpecs[option as OptionName]
-    : absentOptions.get(option);
+    : unsupportedOptions.get(option);
   return spec?.switch;
 }
 
@@ -83,7 +83,7 @@ export function settingsFromEnvironment(env: Readonly<Record<string, string | un
 }
 
 /** The options that are not allowed in the configuration file, with their error messages. */
-export const NOT_IN_FILE: Readonly<Record<string, string>> = {
+export const COMMAND_LINE_ONLY_OPTIONS: Readonly<Record<string, string>> = {
   password:
     'not allowed in the configuration file; store the password in a separate file and set password-file',
   config: 'only allowed on the command line',
@@ -133,7 +133,8 @@ export function settingsFromFile(text: string, path: string): Settings {
     const texts = items.map(scalarText);
     if (texts.includes(null)) fail(field, 'expected a string, a number, a boolean or a list');
     else if (key === 'peers') peers = splitPeers(texts as string[]);
-    else if (NOT_IN_FILE[key] !== undefined) fail(field, NOT_IN_FILE[key]);
+    else if (COMMAND_LINE_ONLY_OPTIONS[key] !== undefined)
+      fail(field, COMMAND_LINE_ONLY_OPTIONS[key]);
     else if (isSwitch(key) === undefined) fail(field, `unknown option; ${optionHint(key, '')}`);
     else settings.push({ option: key, value: texts.join(','), field });
   }

@@ -12,30 +12,30 @@ import {
   DEFAULT_SOCKET_PATH,
   DEFAULT_STATUS_ADDRESS,
 } from '../../api/defaults.js';
-import { toMachineIp } from '../../core/host-cidr.js';
-import { familyOf, isIpv6, isLinkLocal } from '../../core/ip.js';
-import { DEFAULT_CONNECTION_LIMIT, DEFAULT_EAGER } from '../../core/limits.js';
+import { toUnicastIp } from '../../core/host-cidr.js';
+import { ipFamily, isIpv6, isLinkLocal } from '../../core/ip.js';
+import { DEFAULT_CONNECTION_LIMIT, DEFAULT_FULL_MESH_LIMIT } from '../../core/limits.js';
 import { isGroupMac, type Mac } from '../../core/mac.js';
 import {
   absolutePath,
-  anything,
-  flag,
-  integer,
+  anyString,
+  filePath,
+  flagOption,
+  integerInRange,
   listenAddress,
   listOf,
   type OptionSpec,
   oneOf,
+  type ParsedOptions,
+  parsedString,
   parseSourceNetwork,
-  path,
   socketPath,
-  text,
-  type ValuesOf,
-  value,
+  valueOption,
 } from '../../core/option-spec.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { BASE_PORT } from '../../core/ports.js';
 import { dockerOptions } from '../../docker/options.js';
-import { DATA_PATH_PARTS } from '../../fastdp/io/offloads.js';
+import { DATA_PATH_FEATURES } from '../../fastdp/io/offloads.js';
 import { portSecurityOptions, procPathOptions } from '../../host/options.js';
 import { kubernetesOptions } from '../../kubernetes/options.js';
 import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
@@ -46,30 +46,33 @@ import { workloadOptions } from '../../workloads/options.js';
 
 const trustedSubnets = listOf('networks like 10.1.0.0/16 or 2001:db8::/64', parseSourceNetwork);
 
-const disabledParts = listOf(`any of ${DATA_PATH_PARTS.join(', ')}`, (item) =>
-  DATA_PATH_PARTS.find((part) => part === item),
+const disabledParts = listOf(`any of ${DATA_PATH_FEATURES.join(', ')}`, (item) =>
+  DATA_PATH_FEATURES.find((part) => part === item),
 );
 
 /**
  * Parses a cipher list. The result is in the router's order of preference, regardless of the order
  * given.
  */
-const ciphers = text(`one or more of ${CIPHERS.join(', ')} separated by commas`, (value) => {
-  const given = value.split(',').map((name) => name.trim());
-  const known = CIPHERS.filter((cipher) => given.includes(cipher));
-  const isKnown = given.every((name) => name === '' || known.some((cipher) => cipher === name));
-  return isKnown && known.length > 0 ? known : undefined;
-});
+const ciphers = parsedString(
+  `one or more of ${CIPHERS.join(', ')} separated by commas`,
+  (value) => {
+    const given = value.split(',').map((name) => name.trim());
+    const known = CIPHERS.filter((cipher) => given.includes(cipher));
+    const isKnown = given.every((name) => name === '' || known.some((cipher) => cipher === name));
+    return isKnown && known.length > 0 ? known : undefined;
+  },
+);
 
 /** Parses the local addresses. At most one IPv4 and one IPv6 address are allowed. */
-const localAddresses = text(
+const localAddresses = parsedString(
   'an IPv4 address, an IPv6 address (not link-local), or both separated by a comma',
   (value) => {
     const texts = value === '' ? [] : value.split(',');
     const addresses = texts
-      .flatMap((one) => toMachineIp(one.trim()) ?? [])
+      .flatMap((one) => toUnicastIp(one.trim()) ?? [])
       .filter((address) => !isIpv6(address) || !isLinkLocal({ address }));
-    return new Set(addresses.map(familyOf)).size === texts.length ? addresses : undefined;
+    return new Set(addresses.map(ipFamily)).size === texts.length ? addresses : undefined;
   },
 );
 
@@ -77,91 +80,107 @@ const localAddresses = text(
  * Parses a peer name. The all-zero name is reserved for "unknown peer". The name also becomes the
  * bridge's MAC address, so it must not be a multicast address.
  */
-const peerName = text<PeerName | null>('six hex octets, such as 82:00:00:00:00:01', (value) => {
-  const name = value === '' ? null : parsePeerName(value);
-  return name === 0 || (name !== null && isGroupMac(name as number as Mac)) ? undefined : name;
-});
+const peerName = parsedString<PeerName | null>(
+  'six hex octets, such as 82:00:00:00:00:01',
+  (value) => {
+    const name = value === '' ? null : parsePeerName(value);
+    return name === 0 || (name !== null && isGroupMac(name as number as Mac)) ? undefined : name;
+  },
+);
 
-const nickname = text('a printable string of at most 255 bytes', (value) =>
+const nickname = parsedString('a printable string of at most 255 bytes', (value) =>
   Buffer.byteLength(value) <= 255 && !/[\p{Cc}\u2028\u2029]/u.test(value) ? value : undefined,
 );
 
-const protocolVersion = text(
+const protocolVersion = parsedString(
   '1, 2 or 3',
   (value) => ({ '1': 1, '2': 2, '3': 3 })[value] as 1 | 2 | 3 | undefined,
 );
 
 const general = {
-  help: flag('print this help'),
-  version: flag('print the version'),
-  config: value(path, 'path of the configuration file', DEFAULT_CONFIG_PATH, 'WEAVE_CONFIG'),
-  'check-config': flag('validate the options and the configuration file, then exit'),
-  'print-peer-name': flag('print the peer name that this router would use, then exit'),
-  'save-config': flag('save the given options to the configuration file, then exit'),
-  'take-over': flag('replace the router running on this host with minimal interruption'),
+  help: flagOption('print this help'),
+  version: flagOption('print the version'),
+  config: valueOption(
+    filePath,
+    'path of the configuration file',
+    DEFAULT_CONFIG_PATH,
+    'WEAVE_CONFIG',
+  ),
+  'check-config': flagOption('validate the options and the configuration file, then exit'),
+  'print-peer-name': flagOption('print the peer name that this router would use, then exit'),
+  'save-config': flagOption('save the given options to the configuration file, then exit'),
+  'take-over': flagOption('replace the router running on this host with minimal interruption'),
 };
 
 const hosts = {
-  host: value(
+  host: valueOption(
     localAddresses,
     'local addresses for peer connections, at most one IPv4 and one IPv6 (default: all)',
   ),
   // 65535 is excluded because the Weave Net 2 data path also uses the next port.
-  port: value(
-    integer(1, 65534),
+  port: valueOption(
+    integerInRange(1, 65534),
     'port for peer connections (TCP for control, UDP for data)',
     String(BASE_PORT),
     'WEAVE_PORT',
   ),
-  name: value(peerName, 'peer name, in MAC address format (default: derived from the machine ID)'),
-  nickname: value(nickname, 'name of this host in status output (default: the hostname)'),
-  resume: flag('reconnect to the peers of the previous run'),
-  'no-discovery': flag('disable peer discovery; connect only to the given peers'),
-  'no-port-mapping': flag('do not request a port mapping from the NAT gateway (NAT-PMP)'),
-  discovery: value(
+  name: valueOption(
+    peerName,
+    'peer name, in MAC address format (default: derived from the machine ID)',
+  ),
+  nickname: valueOption(nickname, 'name of this host in status output (default: the hostname)'),
+  resume: flagOption('reconnect to the peers of the previous run'),
+  'no-discovery': flagOption('disable peer discovery; connect only to the given peers'),
+  'no-port-mapping': flagOption('do not request a port mapping from the NAT gateway (NAT-PMP)'),
+  discovery: valueOption(
     oneOf(['gossip', 'multicast']),
     'peer discovery method: gossip, or multicast to also find routers on the local network',
     'gossip',
     'WEAVE_DISCOVERY',
   ),
-  eager: value(
-    integer(0, 100_000),
+  eager: valueOption(
+    integerInRange(0, 100_000),
     'maximum number of hosts for a full mesh; in larger networks, hosts connect on demand',
-    String(DEFAULT_EAGER),
+    String(DEFAULT_FULL_MESH_LIMIT),
   ),
-  'conn-limit': value(
-    integer(0, 100_000),
+  'conn-limit': valueOption(
+    integerInRange(0, 100_000),
     'maximum number of peer connections (0 = unlimited); a host that would otherwise be isolated is still accepted',
     String(DEFAULT_CONNECTION_LIMIT),
   ),
 };
 
 const security = {
-  'password-file': value(
-    anything,
+  'password-file': valueOption(
+    anyString,
     `file that contains the network password (default: ${DEFAULT_PASSWORD_PATH}, if it exists)`,
     '',
     'WEAVE_PASSWORD_FILE',
   ),
-  password: value(
-    anything,
+  password: valueOption(
+    anyString,
     'network password (--password-file is safer); an empty value disables encryption',
     '',
     'WEAVE_PASSWORD',
   ),
-  'min-protocol-version': value(
+  'min-protocol-version': valueOption(
     protocolVersion,
     'minimum protocol version to accept; 3 rejects Weave Net 2 peers',
     '1',
     'WEAVE_MIN_PROTOCOL_VERSION',
   ),
-  'max-protocol-version': value(
+  'max-protocol-version': valueOption(
     protocolVersion,
     'maximum protocol version to offer; Weave Net 2 uses version 2',
     '3',
   ),
-  cipher: value(ciphers, 'ciphers allowed for data traffic', CIPHERS.join(','), 'WEAVE_CIPHER'),
-  'trusted-subnets': value(
+  cipher: valueOption(
+    ciphers,
+    'ciphers allowed for data traffic',
+    CIPHERS.join(','),
+    'WEAVE_CIPHER',
+  ),
+  'trusted-subnets': valueOption(
     trustedSubnets,
     'underlay subnets within which traffic is sent unencrypted',
   ),
@@ -171,45 +190,45 @@ const security = {
 const kubernetes = { ...kubernetesOptions, ...networkPolicyOptions };
 
 const operation = {
-  socket: value(
+  socket: valueOption(
     socketPath,
     'root-only Unix socket for the control API; empty to disable',
     DEFAULT_SOCKET_PATH,
     'WEAVE_SOCKET',
   ),
-  'http-addr': value(
+  'http-addr': valueOption(
     listenAddress,
     'TCP address of the control API; empty to disable',
     DEFAULT_HTTP_ADDRESS,
     'WEAVE_HTTP_ADDR',
   ),
-  'http-changes': value(
+  'http-changes': valueOption(
     oneOf(['root', 'any']),
     'who may make changes through --http-addr: root (local root only) or any (any client)',
     'root',
     'WEAVE_HTTP_CHANGES',
   ),
-  'status-addr': value(
+  'status-addr': valueOption(
     listenAddress,
     'listen address for the read-only dashboard, status and metrics; empty to disable',
     DEFAULT_STATUS_ADDRESS,
     'WEAVE_STATUS_ADDR',
   ),
-  'metrics-addr': value(
+  'metrics-addr': valueOption(
     listenAddress,
     'additional listen address that serves only /metrics',
     '',
     'WEAVE_METRICS_ADDR',
   ),
-  'sample-flows': flag('sample traffic to show the busiest flows', 'WEAVE_SAMPLE_FLOWS'),
-  'log-level': value(
+  'sample-flows': flagOption('sample traffic to show the busiest flows', 'WEAVE_SAMPLE_FLOWS'),
+  'log-level': valueOption(
     oneOf(['debug', 'info', 'warning', 'error']),
     'minimum log level: debug, info, warning or error',
     'info',
   ),
-  'log-format': value(oneOf(['text', 'json']), 'log format: text or json', 'text'),
-  'db-prefix': value(path, 'path prefix for the state files', DEFAULT_DB_PREFIX),
-  'host-root': value(
+  'log-format': valueOption(oneOf(['text', 'json']), 'log format: text or json', 'text'),
+  'db-prefix': valueOption(filePath, 'path prefix for the state files', DEFAULT_DB_PREFIX),
+  'host-root': valueOption(
     absolutePath,
     "mount point of the host's root file system when running in a container",
   ),
@@ -217,19 +236,19 @@ const operation = {
 };
 
 const dataPath = {
-  'no-fastdp': flag(
+  'no-fastdp': flagOption(
     'disable kernel forwarding; forward all frames in userspace',
     'WEAVE_NO_FASTDP',
   ),
-  lanes: value(
+  lanes: valueOption(
     oneOf(['auto', '0', '1', '2', '3']),
     'additional threads for encrypted traffic (0 to 3); auto uses 1 with 8 or more cores, and 3 with 16 or more',
     'auto',
     'WEAVE_LANES',
   ),
-  disable: value(
+  disable: valueOption(
     disabledParts,
-    `data path features to disable: ${DATA_PATH_PARTS.join(', ')}`,
+    `data path features to disable: ${DATA_PATH_FEATURES.join(', ')}`,
     '',
     'WEAVE_DISABLE',
   ),
@@ -263,27 +282,27 @@ export const optionSpecs = {
 };
 
 export type OptionName = keyof typeof optionSpecs;
-export type OptionValues = ValuesOf<typeof optionSpecs>;
+export type RouterOptionValues = ParsedOptions<typeof optionSpecs>;
 
 /** A Weave Net 2 option that is no longer supported. Using it causes a warning or an error. */
-export interface AbsentOption {
+export interface UnsupportedOption {
   readonly switch: boolean;
   /**
    * Whether to refuse to start, because ignoring the option would not do what the user asked for.
    */
   readonly refuse: boolean;
-  readonly sentence: string;
+  readonly message: string;
 }
 
 const warnOn = (sentence: string, names: readonly string[], isSwitch = false) =>
-  names.map((name): [string, AbsentOption] => [
+  names.map((name): [string, UnsupportedOption] => [
     name,
-    { switch: isSwitch, refuse: false, sentence },
+    { switch: isSwitch, refuse: false, message: sentence },
   ]);
 
 const DISCOVERY = 'the peer discovery service no longer exists; list the peers on the command line';
 
-export const absentOptions: ReadonlyMap<string, AbsentOption> = new Map([
+export const unsupportedOptions: ReadonlyMap<string, UnsupportedOption> = new Map([
   ...warnOn('the option has no effect; use --ipalloc-range', ['iprange']),
   ...warnOn('the option has no effect; kernel forwarding no longer uses an Open vSwitch datapath', [
     'datapath',
@@ -324,13 +343,13 @@ export const absentOptions: ReadonlyMap<string, AbsentOption> = new Map([
   ),
   ...warnOn('the option has no effect; use node --cpu-prof to record a profile', ['profile']),
   ...warnOn(DISCOVERY, ['peer-discovery-url', 'advertise-address']),
-  ['token', { switch: false, refuse: true, sentence: DISCOVERY }],
+  ['token', { switch: false, refuse: true, message: DISCOVERY }],
   [
     'awsvpc',
     {
       switch: true,
       refuse: true,
-      sentence: 'managing AWS VPC routes is not supported; remove the option',
+      message: 'managing AWS VPC routes is not supported; remove the option',
     },
   ],
 ]);

@@ -15,17 +15,17 @@ import { utf8 } from '../../core/bytes.js';
 import { ConfigError } from '../../core/errors.js';
 
 export const PASSWORD_VARIABLE = 'WEAVE_PASSWORD';
-export const CREDENTIAL_NAME = 'weave-password';
+export const SYSTEMD_CREDENTIAL_NAME = 'weave-password';
 /**
  * A longer file is probably not a password. The password must also fit into a 64 KiB join message.
  */
 const MAX_PASSWORD_BYTES = 10 * 1024;
 
 /** The contents and permission bits of a file, or the reason why it cannot be read. */
-export type FileReading =
+export type FileReadResult =
   | { readonly ok: true; readonly text: string; readonly mode: number }
   | { readonly ok: false; readonly missing: boolean; readonly text: string };
-export type FileReader = (path: string) => FileReading;
+export type FileReader = (path: string) => FileReadResult;
 
 /**
  * The setting that supplies the password. `value` is either the password or the path of its file.
@@ -37,7 +37,7 @@ export interface PasswordSource {
   readonly value: string;
 }
 
-export interface FoundPassword {
+export interface LoadedPassword {
   readonly password: Uint8Array | null;
   /**
    * The password file, or null if there is none. If the file is empty, the first start generates a
@@ -56,7 +56,7 @@ const VISIBLE =
  * @throws {ConfigError} If the password is invalid, or its file is missing or empty. The router
  *   must not fall back to running unencrypted. Only the default file may be empty.
  */
-export function readPassword(source: PasswordSource | null, readFile: FileReader): FoundPassword {
+export function readPassword(source: PasswordSource | null, readFile: FileReader): LoadedPassword {
   if (source === null) return { password: null, file: null, warnings: [] };
   if (source.kind === 'text') {
     checkEncoding(source.value, source);

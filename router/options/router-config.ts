@@ -17,7 +17,7 @@ import { buildHostConfig } from '../../host/options.js';
 import {
   buildKubernetesConfig,
   type KubernetesConfig,
-  withManifest,
+  withManifestSettings,
 } from '../../kubernetes/options.js';
 import { buildNetworkPolicyConfig } from '../../policy/network-policy/options.js';
 import {
@@ -27,6 +27,7 @@ import {
 } from '../../workloads/addresses/options.js';
 import { buildDnsConfig } from '../../workloads/names/options.js';
 import { buildWorkloadsConfig } from '../../workloads/options.js';
+import { countAvailableLanePorts, findListenerConflicts } from './listener-conflicts.js';
 import {
   optionHint,
   settingsFromArguments,
@@ -34,21 +35,25 @@ import {
   settingsFromFile,
 } from './option-sources.js';
 import {
-  absentOptions,
   type OptionName,
-  type OptionValues,
   optionGroups,
   optionSpecs,
+  type RouterOptionValues,
+  unsupportedOptions,
 } from './option-table.js';
-import { lanesWithPorts, sharedListeners } from './own-listeners.js';
-import { CREDENTIAL_NAME, type FileReader, type PasswordSource, readPassword } from './password.js';
+import {
+  type FileReader,
+  type PasswordSource,
+  readPassword,
+  SYSTEMD_CREDENTIAL_NAME,
+} from './password.js';
 import { isWeakPassword } from './password-strength.js';
-import { withSettings } from './save-settings.js';
+import { mergeSettingsIntoYaml } from './save-settings.js';
 
 export type RouterConfig = ReturnType<typeof buildConfig>;
 
 function buildConfig(
-  values: OptionValues,
+  values: RouterOptionValues,
   peers: readonly string[],
   {
     ipam,
@@ -80,7 +85,7 @@ function buildConfig(
     disabled: Object.freeze(values.disable),
     /** The number of additional forwarding threads, or null to choose it from the CPU count. */
     lanes: values.lanes === 'auto' ? null : Number(values.lanes),
-    maxLanes: lanesWithPorts(values),
+    maxLanes: countAvailableLanePorts(values),
     /** Whether the kernel may forward the frames of unencrypted connections. */
     fastdp: !values['no-fastdp'],
     ...buildWorkloadsConfig(values),
@@ -144,14 +149,14 @@ export interface LoadedConfig {
   /** Warnings to write to the log. */
   readonly warnings: readonly string[];
   /** Warnings about settings in the configuration file that another source overrides. */
-  readonly withoutEffect: readonly string[];
+  readonly overrideWarnings: readonly string[];
   /** The given options as `name=value` with secrets redacted, for the log. */
   readonly given: string;
   /**
    * The given options as command-line arguments for another process, without the password and the
    * peers.
    */
-  readonly words: readonly string[];
+  readonly args: readonly string[];
   /** The values of all options except the password, for detecting changes on reload. */
   readonly options: Readonly<Record<string, unknown>>;
 }
@@ -182,11 +187,13 @@ export type StartRequest =
 const OPTION_EXIT_CODE = 125;
 const BAD_INPUT_EXIT_CODE = 2;
 
-export function interpretStart(input: ConfigInput): StartRequest {
+export function parseStartRequest(input: ConfigInput): StartRequest {
   const typed = settingsFromArguments(input.argv);
   const asked = (option: OptionName): boolean =>
     typed.settings.findLast((s) => s.option === option)?.value === 'true';
-  const argv = asked('kubernetes') ? withManifest(typed, input.env, settingsFromArguments) : typed;
+  const argv = asked('kubernetes')
+    ? withManifestSettings(typed, input.env, settingsFromArguments)
+    : typed;
   if (asked('help')) return exit(0, helpText(), '');
   if (asked('version')) return exit(0, `weave ${input.version}\n`, '');
   if (argv.unknownFlag !== null && !asked('check-config')) {
@@ -202,8 +209,8 @@ export function interpretStart(input: ConfigInput): StartRequest {
   if (asked('check-config')) {
     // With --save-config, the options will replace the file's settings, so don't warn about
     // overrides.
-    const withoutEffect = asked('save-config') ? [] : loaded.withoutEffect;
-    const warnings = [...withoutEffect, ...loaded.warnings];
+    const overrideWarnings = asked('save-config') ? [] : loaded.overrideWarnings;
+    const warnings = [...overrideWarnings, ...loaded.warnings];
     return exit(0, 'ok\n', warnings.map((warning) => `warning: ${warning}\n`).join(''));
   }
   if (asked('save-config')) return saveRequest(input, argv);
@@ -218,7 +225,10 @@ function saveRequest(input: ConfigInput, argv: Settings): StartRequest {
     return exit(BAD_INPUT_EXIT_CODE, '', `${secret.field}: ${text}\n`);
   }
   const { path, reading } = findConfigFile(input, settings);
-  const text = withSettings(reading.ok ? reading.text : '', { settings, peers: argv.peers });
+  const text = mergeSettingsIntoYaml(reading.ok ? reading.text : '', {
+    settings,
+    peers: argv.peers,
+  });
   return { kind: 'save-config', path, text };
 }
 
@@ -235,7 +245,7 @@ function loadConfig(
   const errors: ConfigError[] = [...argv.errors, ...file.errors];
   // List the sources in increasing order of precedence, because the last setting wins.
   const settings = [...file.settings, ...env, ...argv.settings];
-  const withoutEffect = settingsWithoutEffect(file, [...env, ...argv.settings], argv);
+  const overrideWarnings = settingsWithoutEffect(file, [...env, ...argv.settings], argv);
   const warnings = checkAbsentOptions(settings, errors);
   const values = parseValues(settings, errors);
   const peers = argv.peers.length > 0 ? argv.peers : file.peers;
@@ -286,9 +296,9 @@ function loadConfig(
     password,
     passwordFile,
     warnings,
-    withoutEffect,
+    overrideWarnings,
     given,
-    words,
+    args: words,
     options,
   });
   return { loaded, errors };
@@ -335,7 +345,10 @@ function settingsWithoutEffect(
   ];
 }
 
-function parseValues(settings: readonly Setting[], errors: ConfigError[]): OptionValues | null {
+function parseValues(
+  settings: readonly Setting[],
+  errors: ConfigError[],
+): RouterOptionValues | null {
   const values: Record<string, unknown> = {};
   const before = errors.length;
   for (const [option, spec] of Object.entries<OptionSpec>(optionSpecs)) {
@@ -347,7 +360,7 @@ function parseValues(settings: readonly Setting[], errors: ConfigError[]): Optio
       errors.push(new ConfigFault(setting?.field ?? `--${option}`, message));
     }
   }
-  return errors.length > before ? null : (values as unknown as OptionValues);
+  return errors.length > before ? null : (values as unknown as RouterOptionValues);
 }
 
 /**
@@ -357,21 +370,21 @@ function parseValues(settings: readonly Setting[], errors: ConfigError[]): Optio
 function checkAbsentOptions(settings: readonly Setting[], errors: ConfigError[]): string[] {
   const warnings = new Map<string, string>();
   for (const { option, value, field } of settings) {
-    const absent = absentOptions.get(option);
+    const absent = unsupportedOptions.get(option);
     // An empty value or a false flag is the same as omitting the option.
     if (absent === undefined || value === '' || (absent.switch && value === 'false')) continue;
-    if (absent.refuse) errors.push(new ConfigFault(field, absent.sentence));
-    else warnings.set(option, `${field}: ${absent.sentence}`);
+    if (absent.refuse) errors.push(new ConfigFault(field, absent.message));
+    else warnings.set(option, `${field}: ${absent.message}`);
   }
   return [...warnings.values()];
 }
 
 function checkOptionConflicts(
-  values: OptionValues,
+  values: RouterOptionValues,
   peers: readonly string[],
   errors: ConfigError[],
 ): void {
-  errors.push(...sharedListeners(values));
+  errors.push(...findListenerConflicts(values));
   if (values.resume && peers.length > 0) {
     errors.push(new ConfigFault('--resume', 'cannot be combined with a list of peers'));
   }
@@ -383,7 +396,7 @@ function checkOptionConflicts(
 }
 
 function loadIpam(
-  values: OptionValues,
+  values: RouterOptionValues,
   settings: readonly Setting[],
   errors: ConfigError[],
 ): IpamConfig | null {
@@ -420,9 +433,13 @@ function passwordSource(
     return reading.ok || !reading.missing;
   };
   const { CREDENTIALS_DIRECTORY: directory = '' } = input.env;
-  const credential = `${directory}/${CREDENTIAL_NAME}`;
+  const credential = `${directory}/${SYSTEMD_CREDENTIAL_NAME}`;
   if (directory !== '' && isPresent(credential)) {
-    return { field: `credential ${CREDENTIAL_NAME}`, kind: 'credential', value: credential };
+    return {
+      field: `credential ${SYSTEMD_CREDENTIAL_NAME}`,
+      kind: 'credential',
+      value: credential,
+    };
   }
   if (!isPresent(DEFAULT_PASSWORD_PATH)) return null;
   return { field: '--password-file', kind: 'file', value: DEFAULT_PASSWORD_PATH };

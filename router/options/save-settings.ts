@@ -14,7 +14,7 @@ const TRANSIENT_OPTIONS: ReadonlySet<string> = new Set([
   ...['take-over', 'resume'],
 ]);
 
-export interface GivenSettings {
+export interface SettingsToSave {
   readonly settings: readonly Setting[];
   /** The peers to save. If the list is empty, the peers in the file are kept. */
   readonly peers: readonly string[];
@@ -24,7 +24,10 @@ export interface GivenSettings {
  * Returns the configuration file's contents with the given settings merged in.
  * @param yamlText The current contents, which must be valid. It is empty if there is no file.
  */
-export function withSettings(yamlText: string, { settings, peers }: GivenSettings): string {
+export function mergeSettingsIntoYaml(
+  yamlText: string,
+  { settings, peers }: SettingsToSave,
+): string {
   const yaml = createRequire(import.meta.url)('yaml') as typeof import('yaml');
   const parsed = yaml.parseDocument(yamlText);
   // A file that has only comments parses to null, so create a mapping and keep the comments.

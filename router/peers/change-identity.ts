@@ -7,12 +7,12 @@ import { StateFile } from '../../api/host-resources.js';
 import type { Env } from '../../core/env.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
-import type { NameHolder } from '../../mesh/peer/duplicate-peer-name.js';
+import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
 import { localPeerName } from './derive-peer-name.js';
-import { describeHolder } from './name-taken.js';
+import { describeNameOwner } from './name-taken.js';
 import type { PeersState } from './state.js';
 
-export interface LeaveNameOptions {
+export interface ReplaceIdentityOptions {
   readonly dbPrefix: string;
   /** The peer name to give up, or null if none was chosen yet. */
   readonly former: PeerName | null;
@@ -21,10 +21,10 @@ export interface LeaveNameOptions {
    * instructions.
    */
   readonly isOption: boolean;
-  readonly holder: NameHolder;
+  readonly holder: PeerNameOwner;
 }
 
-export interface LeaveNameDeps {
+export interface ReplaceIdentityDeps {
   readonly env: Env;
   readonly store: Pick<StoredState<PeersState & { exposures: null }>, 'update' | 'flush'>;
 }
@@ -33,19 +33,19 @@ export interface LeaveNameDeps {
  * Replaces the peer name with a random one and deletes the state tied to the old name. The router
  * must be stopped.
  */
-export async function leaveName(
-  { dbPrefix, former: name, isOption, holder }: LeaveNameOptions,
-  { store, env: { clock, random, log } }: LeaveNameDeps,
+export async function replacePeerIdentity(
+  { dbPrefix, former: name, isOption, holder }: ReplaceIdentityOptions,
+  { store, env: { clock, random, log } }: ReplaceIdentityDeps,
 ): Promise<void> {
   const former = name === null ? '' : formatPeerName(name);
   const peerName = formatPeerName(localPeerName(random.bytes(6)));
-  const described = describeHolder(holder);
+  const described = describeNameOwner(holder);
   // Store the new name last. If this is interrupted, the next start detects the conflict again.
   forgetPeer(dbPrefix);
   store.update({
     peerName,
     exposures: null,
-    lostName: { name: former, holder: described, atMs: clock.wallMs() },
+    nameConflict: { name: former, holder: described, atMs: clock.wallMs() },
   });
   await store.flush();
   if (isOption) return;

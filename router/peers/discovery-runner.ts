@@ -10,7 +10,7 @@ import type { PeerName } from '../../core/peer-name.js';
 import { LanSockets } from '../../mesh/io/lan-sockets.js';
 import { announcementKey } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
-import type { ConnectItem } from '../../mesh/peer/direct-peers.js';
+import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 
 export interface LanDiscoveryOptions {
   readonly name: PeerName;
@@ -18,7 +18,7 @@ export interface LanDiscoveryOptions {
   /**
    * The secret pre-shared key that authenticates announcements, or null if there is no password.
    */
-  readonly door: Uint8Array | null;
+  readonly psk: Uint8Array | null;
   readonly bridge: string;
   /** The value of `--docker-bridge`. */
   readonly dockerBridges: readonly string[];
@@ -28,7 +28,7 @@ export interface LanDiscoveryDeps {
   readonly env: Env;
   readonly mesh: {
     canReach(peer: PeerName): boolean;
-    connect(items: readonly ConnectItem[], replace: boolean): void;
+    connect(items: readonly ResolvedTarget[], replace: boolean): void;
     forget(texts: readonly string[]): void;
   };
 }
@@ -40,7 +40,7 @@ export class LanDiscovery {
   #timer: NodeJS.Timeout | undefined;
 
   constructor(options: LanDiscoveryOptions, deps: LanDiscoveryDeps) {
-    const { name, port, door, bridge, dockerBridges } = options;
+    const { name, port, psk: door, bridge, dockerBridges } = options;
     this.#deps = deps;
     const { mesh } = deps;
     const { clock, random, log } = deps.env;
@@ -54,7 +54,7 @@ export class LanDiscovery {
         this.#neighbours.handleDatagram(bytes, source, clock.nowMs());
         this.#drain();
       },
-      isExcluded: (name) => isOfWorkloads(name, bridge, dockerBridges),
+      isExcluded: (name) => isWorkloadInterface(name, bridge, dockerBridges),
       log,
     });
   }
@@ -105,7 +105,7 @@ export class LanDiscovery {
  * Returns whether an interface faces workloads. Discovery skips these interfaces, because a
  * container could otherwise announce itself and join a mesh that has no password.
  */
-export const isOfWorkloads = (
+export const isWorkloadInterface = (
   interfaceName: string,
   bridge: string,
   dockerBridges: readonly string[],

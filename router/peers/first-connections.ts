@@ -11,7 +11,7 @@ const IN_PROGRESS = new Set(['waiting', 'connecting', 'pending']);
  * Waits until no connection attempt is in progress, or until the time limit expires.
  * @param dialled Resolves once the connection attempts have started.
  */
-export async function firstConnections(
+export async function waitForInitialConnections(
   dialled: Promise<void>,
   mesh: { status(): Pick<MeshStatus, 'connections'> },
 ): Promise<void> {

@@ -16,7 +16,7 @@ import type { LoadedConfig } from '../options/router-config.js';
  * @throws {WeaveError} `password-missing` if this host is meant to be in an existing network, or if
  *   the file cannot be written.
  */
-export function withPassword(loaded: LoadedConfig, random: Random): LoadedConfig {
+export function ensureNetworkPassword(loaded: LoadedConfig, random: Random): LoadedConfig {
   const { config, password, passwordFile } = loaded;
   if (password !== null || passwordFile === null) return loaded;
   const [peer] = config.peers;

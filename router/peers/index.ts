@@ -5,18 +5,18 @@
 import type { Feature } from '../../api/feature.js';
 import type { Members } from '../../mesh/members/members.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { HostFacts } from './host-facts.js';
 import { JoinService } from './join-service.js';
 import { MemberService, type MemberServiceDeps } from './member-service.js';
 import { peerMetrics } from './metrics.js';
-import { lostNameText } from './name-taken.js';
+import { peerNameChangeWarning } from './name-taken.js';
 import { networkSecrets } from './network-secrets.js';
-import { ownHostKey } from './own-host-key.js';
+import { loadOrCreateHostKey } from './own-host-key.js';
 import { PeerCommands, type PeerCommandsDeps } from './peer-commands.js';
 import { Peering, type PeeringDeps, type PeersContext } from './peering.js';
 import { reportMembers } from './report-members.js';
+import { RouterInfoExchange } from './router-info.js';
 import { memberRoutes, peerRoutes } from './routes.js';
-import { misledText, reviewIpv6, reviewLoops } from './warnings.js';
+import { underlayOverlapWarning, updateIpv6RangeWarning, updateLoopWarning } from './warnings.js';
 
 const MEMBER_CHECK_INTERVAL_MS = 30_000;
 
@@ -24,43 +24,43 @@ export interface Peers extends Feature {
   readonly peering: Peering;
   /** The member list, or null if the network has no password. */
   readonly members: Members | null;
-  readonly facts: HostFacts;
+  readonly routerInfo: RouterInfoExchange;
   readonly join: JoinService;
   /** Updates the warnings about the mesh, and returns its status including unresolved targets. */
-  reviewMesh(): MeshStatus;
+  checkMesh(): MeshStatus;
 }
 
 /** Creates the mesh. Nothing is sent until `peering.start()` is called. */
 export function createPeers(context: PeersContext, deps: PeeringDeps): Peers {
   const { config, env, store, version } = context;
-  const { name, host, hostModules } = deps;
+  const { name, host, hostDeps } = deps;
   const members = context.members.open(name);
   const peering = new Peering(context, deps);
   const { mesh, runner, unresolved } = peering;
-  const facts = new HostFacts(name, version, mesh.book, env.clock);
+  const facts = new RouterInfoExchange(name, version, mesh.records, env.clock);
 
   const { dbPrefix } = config;
   const secrets = networkSecrets(config, context.members.password);
-  const identity = { name, hostKey: members?.hostKey ?? ownHostKey(dbPrefix, env) };
+  const identity = { name, hostKey: members?.hostKey ?? loadOrCreateHostKey(dbPrefix, env) };
   const join = new JoinService({ dbPrefix, identity, secrets }, { env, members });
-  runner.acceptGuests(join.protocol);
+  runner.acceptJoinClients(join.protocol);
   runner.addCounters(() => join.counters);
 
   return {
     peering,
     members,
-    facts,
+    routerInfo: facts,
     join,
     metrics: peerMetrics,
     report: () => ({ extras: { Routers: facts.report() } }),
-    reviewMesh: () => {
+    checkMesh: () => {
       const { clock, health } = env;
       const status = runner.status();
-      health.set('name of this host', lostNameText(store.state, clock.wallMs()));
-      health.set('routes to hosts', misledText(status, host));
+      health.set('name of this host', peerNameChangeWarning(store.state, clock.wallMs()));
+      health.set('routes to hosts', underlayOverlapWarning(status, host));
       health.set('mesh', status.warnings);
-      reviewIpv6(health, hostModules.twins.range, status);
-      reviewLoops(health, facts.all, status);
+      updateIpv6RangeWarning(health, hostDeps.twins.range, status);
+      updateLoopWarning(health, facts.all, status);
       return {
         ...status,
         targets: [...status.targets, ...unresolved.texts],

@@ -5,25 +5,29 @@
 import { z } from 'zod';
 import { StateFile } from '../../api/host-resources.js';
 import {
-  answerHost,
   JOIN_GREETING,
   JoinExchange,
   type JoinIdentity,
   type JoinIssuer,
   JoinRefusal,
   type NetworkSecrets,
+  runJoinResponder,
 } from '../../api/join-exchange.js';
 import { formatJoinToken } from '../../api/join-token.js';
 import { fromHex } from '../../core/bytes.js';
-import { hostIdOf } from '../../core/crypto/host-key.js';
+import { computeHostId } from '../../core/crypto/host-key.js';
 import type { Env } from '../../core/env.js';
 import { errorText, RequestError } from '../../core/errors.js';
 import { DurableFile } from '../../core/io/durable-file.js';
 import { formatPeerName } from '../../core/peer-name.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
-import type { Guest, GuestConnection, GuestProtocol } from '../../mesh/io/runner.js';
+import type {
+  JoinClientConnection,
+  JoinClientHandler,
+  JoinProtocol,
+} from '../../mesh/io/runner.js';
 import type { Members } from '../../mesh/members/members.js';
-import { AcceptGate } from '../../mesh/peer/accept-gate.js';
+import { AcceptRateLimiter } from '../../mesh/peer/accept-gate.js';
 import { type IssuedToken, JoinTokens, type TokenLimits } from './join-tokens.js';
 
 /**
@@ -56,11 +60,11 @@ export interface JoinServiceOptions {
 export interface JoinServiceDeps {
   readonly env: Env;
   /** The member list, or null if the network is not encrypted. */
-  readonly members: Pick<Members, 'passwordId' | 'password' | 'letIn'> | null;
+  readonly members: Pick<Members, 'passwordId' | 'password' | 'admit'> | null;
 }
 
 interface Waiting {
-  readonly connection: GuestConnection;
+  readonly connection: JoinClientConnection;
   /** Starts the exchange. `early` holds the bytes that the client has already sent. */
   readonly start: (early: Uint8Array) => void;
 }
@@ -76,7 +80,7 @@ export class JoinService {
    * Rate-limits join attempts, because each costs about 1 ms of CPU time even with an invalid
    * token.
    */
-  readonly #gate = new AcceptGate();
+  readonly #gate = new AcceptRateLimiter();
   /** Connections waiting to be accepted, by connection ID. BOUNDED by the accept gate. */
   readonly #waiting = new Map<number, Waiting>();
   #nextConnId = 0;
@@ -99,7 +103,7 @@ export class JoinService {
   }
 
   /** The handler that the mesh runner calls for join connections. */
-  get protocol(): GuestProtocol {
+  get protocol(): JoinProtocol {
     return { greeting: JOIN_GREETING, open: (connection) => this.#open(connection) };
   }
 
@@ -123,7 +127,7 @@ export class JoinService {
       );
     }
     const { name, hostKey } = this.#options.identity;
-    const issuer = hostIdOf(name, hostKey.publicKey);
+    const issuer = computeHostId(name, hostKey.publicKey);
     return { token: formatJoinToken({ ...token, issuer }), expiresMs: wallMs + limits.validMs };
   }
 
@@ -132,7 +136,7 @@ export class JoinService {
     return this.#tokens;
   }
 
-  #open(connection: GuestConnection): Guest {
+  #open(connection: JoinClientConnection): JoinClientHandler {
     const { remoteAddr } = connection;
     const connId = this.#nextConnId++;
     const timer = setTimeout(() => connection.close(), EXCHANGE_TIMEOUT_MS);
@@ -179,16 +183,16 @@ export class JoinService {
   }
 
   /** Creates the exchange for a connection, and returns the handler for its incoming bytes. */
-  #receive(connection: GuestConnection): (chunk: Uint8Array) => void {
+  #receive(connection: JoinClientConnection): (chunk: Uint8Array) => void {
     const { clock, random } = this.#deps.env;
     const { remoteAddr } = connection;
     const { identity } = this.#options;
     const issuer: JoinIssuer = {
       identity,
       find: (id) => this.#find(id),
-      letIn: (id, host) => this.#admitHost(id, host, remoteAddr),
+      admit: (id, host) => this.#admitHost(id, host, remoteAddr),
     };
-    const exchange = new JoinExchange(answerHost(issuer, random));
+    const exchange = new JoinExchange(runJoinResponder(issuer, random));
     return (chunk) => {
       if (exchange.result !== null) return;
       connection.write(exchange.handleBytes(chunk));
@@ -196,7 +200,7 @@ export class JoinService {
       connection.close();
       if (exchange.result === 'joined') {
         this.#joined++;
-        this.#gate.welcome(remoteAddr, clock.nowMs());
+        this.#gate.refundToken(remoteAddr, clock.nowMs());
         return;
       }
       this.#refused++;
@@ -222,9 +226,9 @@ export class JoinService {
   /** Admits a host. The token's use is stored first, so that a crash cannot allow an extra use. */
   #admitHost(
     id: Uint8Array,
-    { name, publicKey }: Parameters<JoinIssuer['letIn']>[1],
+    { name, publicKey }: Parameters<JoinIssuer['admit']>[1],
     remoteAddr: string,
-  ): ReturnType<JoinIssuer['letIn']> {
+  ): ReturnType<JoinIssuer['admit']> {
     const { members } = this.#deps;
     const { log } = this.#deps.env;
     // Check the token again, because it may have expired or been used since the first message.
@@ -240,7 +244,7 @@ export class JoinService {
       this.#tokens = null;
       return JoinRefusal.unsaved;
     }
-    members?.letIn(name, publicKey);
+    members?.admit(name, publicKey);
     log.info('host joined with a token', { peer: formatPeerName(name), remoteAddr });
     const { password, options } = this.#options.secrets;
     return { password: members?.password() ?? password, options };

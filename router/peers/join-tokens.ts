@@ -8,7 +8,7 @@ import type { Random } from '../../core/random.js';
  * Maximum number of stored tokens. When the limit is reached, the token that expires first is
  * evicted.
  */
-export const MAX_TOKENS = 1000;
+export const MAX_JOIN_TOKENS = 1000;
 /** How long an expired token is kept, so that it is rejected as expired rather than as unknown. */
 const RETENTION_MS = 7 * 86_400_000;
 /**
@@ -41,7 +41,7 @@ export interface TokenLimits {
 }
 
 export class JoinTokens {
-  /** The tokens by hex ID. BOUNDED by MAX_TOKENS. */
+  /** The tokens by hex ID. BOUNDED by MAX_JOIN_TOKENS. */
   readonly #tokens: Map<string, IssuedToken>;
   readonly #random: Random;
 
@@ -64,7 +64,7 @@ export class JoinTokens {
     for (const [id, { expiresMs }] of this.#tokens) {
       if (expiresMs + RETENTION_MS < wallMs) this.#tokens.delete(id);
     }
-    if (this.#tokens.size >= MAX_TOKENS) {
+    if (this.#tokens.size >= MAX_JOIN_TOKENS) {
       const [oldest] = this.list().toSorted((a, b) => a.expiresMs - b.expiresMs);
       if (oldest !== undefined) this.#tokens.delete(oldest.id);
     }

@@ -16,7 +16,7 @@ import type { Members } from '../../mesh/members/members.js';
 import { type RemovePeerDeps, removePeer } from './remove-peer.js';
 import type { MembersReportInput } from './report-members.js';
 import type { PeersState } from './state.js';
-import { expectNotLeftOut, refusalOf } from './warnings.js';
+import { assertNotExcluded, findExclusionReason } from './warnings.js';
 
 const POLL_MS = 50;
 /** How long to wait for the new member list to propagate. Each hop takes a few milliseconds. */
@@ -33,7 +33,7 @@ export interface MemberServiceDeps extends RemovePeerDeps {
     Members,
     'list' | 'keyOf' | 'remove' | 'change' | 'passwordForOriginals' | 'knows'
   >;
-  readonly mesh: Pick<MeshRunner, 'status' | 'canReach' | 'isGoneForGood' | 'removePeer'>;
+  readonly mesh: Pick<MeshRunner, 'status' | 'canReach' | 'hasLeftPermanently' | 'removePeer'>;
   readonly store: Pick<StoredState<PeersState>, 'state' | 'update' | 'flush'>;
   /** The file that holds the current password, or null if there is none. */
   readonly passwordFile: string | null;
@@ -62,10 +62,12 @@ export class MemberService {
       throw new RequestError('member-invalid', text, 409);
     }
     for (const name of names) this.#rejectClusterNode(formatPeerName(name));
-    expectNotLeftOut(mesh.status());
+    assertNotExcluded(mesh.status());
     // Save the nicknames now, before the removed hosts disappear from the topology.
     const known = this.#nicknames();
-    const left = members.list().flatMap(({ name }) => (mesh.isGoneForGood(name) ? [name] : []));
+    const left = members
+      .list()
+      .flatMap(({ name }) => (mesh.hasLeftPermanently(name) ? [name] : []));
     members.remove([...names, ...left], back.map(parseName));
     const untilMs = clock.nowMs() + PROPAGATION_TIMEOUT_MS;
     const awaited = (): readonly PeerName[] => members.change()?.awaited ?? [];
@@ -95,7 +97,7 @@ export class MemberService {
       members: list,
       passwordFile,
       nicknames: this.#nicknames(),
-      isGoneForGood: (peer) => mesh.isGoneForGood(peer),
+      hasLeftPermanently: (peer) => mesh.hasLeftPermanently(peer),
     };
   }
 
@@ -165,15 +167,15 @@ export class MemberService {
     return this.#deps.members.keyOf(parseName(peer)) !== null;
   }
 
-  isLeftOut(): boolean {
-    return refusalOf(this.#deps.mesh.status()) !== null;
+  isExcluded(): boolean {
+    return findExclusionReason(this.#deps.mesh.status()) !== null;
   }
 
   password(): string {
     return fromUtf8(this.#deps.members.passwordForOriginals());
   }
 
-  knows(password: string): boolean {
+  isKnownPassword(password: string): boolean {
     return this.#deps.members.knows(parseNetworkPassword(utf8(password)));
   }
 

@@ -15,7 +15,7 @@ import { replaceFileSync } from '../../core/io/replace-file.js';
 import { MAX_PEERS } from '../../core/limits.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Members, type MembersState } from '../../mesh/members/members.js';
-import { ownHostKey } from './own-host-key.js';
+import { loadOrCreateHostKey } from './own-host-key.js';
 
 /**
  * Above this number of members, a warning asks the user to remove unused hosts. No host can join at
@@ -71,7 +71,7 @@ export class MembersStore {
    */
   open(name: PeerName): Members | null {
     if (this.#password === null) return null;
-    const hostKey = ownHostKey(this.#dbPrefix, this.#env);
+    const hostKey = loadOrCreateHostKey(this.#dbPrefix, this.#env);
     const options = { name, hostKey, password: parseNetworkPassword(this.#password) };
     const { random, clock } = this.#env;
     const deps = { random, wallMs: () => clock.wallMs() };
@@ -93,7 +93,7 @@ export class MembersStore {
   }
 
   /** Returns whether this is the network's current password or one of its previous passwords. */
-  knows(password: Uint8Array): boolean {
+  isKnownPassword(password: Uint8Array): boolean {
     return this.members?.knows(parseNetworkPassword(password)) ?? false;
   }
 
@@ -102,7 +102,7 @@ export class MembersStore {
    * warnings.
    */
   update(): void {
-    this.#save.touch();
+    this.#save.markChanged();
     this.#syncPasswordFile();
     const count = this.members?.list().length ?? 0;
     this.#env.health.set('members', count > MANY_MEMBERS ? MEMBER_LIMIT_WARNING : null);

@@ -1,7 +1,13 @@
 /** The Prometheus metrics of the mesh. Source: docs/reference/metrics.md 2, 4. */
-import { HOST_STATES, judgeHosts } from '../../api/host-health.js';
+import { assessHostHealth, HOST_STATES } from '../../api/host-health.js';
 import type { Report, ReportConnection } from '../../api/report.js';
-import { counter, each, gauge, type MetricFamily, type Sample } from '../../core/metrics.js';
+import {
+  counter,
+  gauge,
+  type MetricFamily,
+  type MetricSample,
+  samplesByLabel,
+} from '../../core/metrics.js';
 
 /** Matches the control plane counters for completed handshakes, and captures the result. */
 const HANDSHAKE = /^handshakes?-(.+)$/;
@@ -24,19 +30,19 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
     (report) => report.Router.Peers?.length ?? 0,
   ),
   gauge('weave_hosts', 'Number of hosts by state, as shown by weave top.', (report) => [
-    ...HOST_STATES.map((state): Sample => [{ state }, 0]),
-    ...judgeHosts(report).map(({ state }): Sample => [{ state }, 1]),
+    ...HOST_STATES.map((state): MetricSample => [{ state }, 0]),
+    ...assessHostHealth(report).map(({ state }): MetricSample => [{ state }, 1]),
   ]),
   gauge(
-    'weave_faulty_hosts',
+    'weave_unreachable_hosts',
     'Number of hosts that are unexpectedly unreachable, as reported by weave doctor.',
-    (report) => judgeHosts(report).filter(({ level }) => level === 'fault').length,
+    (report) => assessHostHealth(report).filter(({ level }) => level === 'fault').length,
   ),
   gauge(
     'weave_peer_round_trip_seconds',
     'Median round-trip time to a neighbour over recent probes.',
     ({ WeaveNet: own }) =>
-      (own?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): Sample[] => {
+      (own?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
         const known = peer !== null && measured?.Milliseconds != null;
         return known ? [[{ peer }, measured.Milliseconds / 1000]] : [];
       }),
@@ -45,7 +51,7 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
     'weave_peer_probes_total',
     'Latency probes sent to a neighbour, by result.',
     ({ WeaveNet: own }) =>
-      (own?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): Sample[] => {
+      (own?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
         if (peer === null || measured === null) return [];
         const { TotalProbes: all, TotalLost: lost } = measured;
         return [
@@ -55,13 +61,13 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
       }),
   ),
   counter('weave_handshakes_total', 'Completed peer handshakes, by result.', ({ WeaveNet: own }) =>
-    Object.entries(own?.Counters ?? {}).flatMap(([event, count]): Sample[] => {
+    Object.entries(own?.Counters ?? {}).flatMap(([event, count]): MetricSample[] => {
       const result = HANDSHAKE.exec(event)?.[1];
       return result === undefined ? [] : [[{ result }, count]];
     }),
   ),
   counter('weave_mesh_events_total', 'Control plane events, by name.', ({ WeaveNet: own }) =>
-    each('event', own?.Counters).filter(([{ event = '' }]) => !HANDSHAKE.test(event)),
+    samplesByLabel('event', own?.Counters).filter(([{ event = '' }]) => !HANDSHAKE.test(event)),
   ),
 ];
 
@@ -69,7 +75,7 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
  * Returns both an encrypted and an unencrypted sample for a connection, because alerts compare the
  * two series.
  */
-function connectionSamples({ Attrs: attributes, State: state }: ReportConnection): Sample[] {
+function connectionSamples({ Attrs: attributes, State: state }: ReportConnection): MetricSample[] {
   // Export only the states that existing Weave Net 2 dashboards know.
   if (!STATES.includes(state)) return [];
   // Only established and pending connections have an overlay.

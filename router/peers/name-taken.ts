@@ -4,9 +4,9 @@
  */
 import { WeaveError } from '../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { hostOf } from '../../core/target-address.js';
+import { targetHost } from '../../core/target-address.js';
 import { excerpt } from '../../core/text.js';
-import type { NameHolder } from '../../mesh/peer/duplicate-peer-name.js';
+import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
 import type { PeersState } from './state.js';
 
 /** How long `weave status` shows the warning about a changed peer name. */
@@ -16,15 +16,15 @@ const SHOWN_MS = 24 * 3_600_000;
  * Formats the other host as `"web1" (192.0.2.7)`. The address is needed because clones have the
  * same hostname.
  */
-export function describeHolder({ nickname, address }: NameHolder): string {
-  const host = hostOf(address);
+export function describeNameOwner({ nickname, address }: PeerNameOwner): string {
+  const host = targetHost(address);
   return `"${excerpt(nickname)}"${host === '' ? '' : ` (${host})`}`;
 }
 
-export function nameTaken(holder: NameHolder): WeaveError {
+export function peerNameConflictError(holder: PeerNameOwner): WeaveError {
   return new WeaveError(
     'name-taken',
-    `the host ${describeHolder(holder)} has the same peer name as this host`,
+    `the host ${describeNameOwner(holder)} has the same peer name as this host`,
   );
 }
 
@@ -33,7 +33,10 @@ export function nameTaken(holder: NameHolder): WeaveError {
  * appear unused whenever the other host restarts.
  * @throws {WeaveError} `name-taken`
  */
-export function expectOwnName(configuredName: PeerName | null, lost: PeersState['lostName']): void {
+export function assertNameNotLost(
+  configuredName: PeerName | null,
+  lost: PeersState['nameConflict'],
+): void {
   if (configuredName === null || lost?.name !== formatPeerName(configuredName)) return;
   throw new WeaveError(
     'name-taken',
@@ -42,11 +45,11 @@ export function expectOwnName(configuredName: PeerName | null, lost: PeersState[
 }
 
 /** Returns the status warning about a recent peer name change, or null if there was none. */
-export function lostNameText(
-  { lostName, peerName }: Pick<PeersState, 'lostName' | 'peerName'>,
+export function peerNameChangeWarning(
+  { nameConflict, peerName }: Pick<PeersState, 'nameConflict' | 'peerName'>,
   wallMs: number,
 ): string | null {
-  if (lostName === null || wallMs - lostName.atMs > SHOWN_MS) return null;
-  const { name, holder, atMs } = lostName;
+  if (nameConflict === null || wallMs - nameConflict.atMs > SHOWN_MS) return null;
+  const { name, holder, atMs } = nameConflict;
   return `this host had the same peer name (${name}) as ${holder}, probably because its disk was cloned; at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC it switched to the name ${peerName} and to new addresses`;
 }

@@ -1,7 +1,7 @@
 /** Collects the password and the settings that a new host needs to join this network. */
 import type { NetworkSecrets } from '../../api/join-exchange.js';
 import { formatCidr } from '../../core/ip.js';
-import { defaultIpv6Range } from '../../core/ipv6-twins.js';
+import { defaultIpv6Range } from '../../core/ipv6-mapping.js';
 import type { RouterConfig } from '../options/router-config.js';
 
 export function networkSecrets(config: RouterConfig, password: Uint8Array | null): NetworkSecrets {

@@ -4,7 +4,7 @@
  * cannot wait on it.
  */
 import { RouteEvents } from '../../sys/netlink/route-events.js';
-import { ownAddresses } from '../../sys/netlink/rtnetlink.js';
+import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
 
 /**
  * The minimum number of polls between notifications. Changes come in bursts, and each notification
@@ -44,7 +44,7 @@ export class NetworkWatch {
    * after an outage.
    * @throws {SysError} For example if no file descriptor is free. The next poll retries.
    */
-  look(): void {
+  poll(): void {
     const lost = this.#lostAddresses();
     if (lost !== null) this.#deps.onChange(lost);
   }
@@ -89,5 +89,5 @@ export class NetworkWatch {
 }
 
 function localAddresses(): ReadonlySet<string> {
-  return new Set(ownAddresses());
+  return new Set(listLocalAddresses());
 }

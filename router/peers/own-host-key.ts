@@ -5,7 +5,7 @@ import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import type { Random } from '../../core/random.js';
 
-export function ownHostKey(
+export function loadOrCreateHostKey(
   dbPrefix: string,
   { random, log }: { readonly random: Random; readonly log: Logger },
 ): HostKey {

@@ -4,21 +4,21 @@
 import type { JoinTokenReply, JoinTokenRequest } from '../../api/join-token-request.js';
 import type { PingReply, PingTarget } from '../../api/ping.js';
 import { errorText, RequestError } from '../../core/errors.js';
-import { formatCidr, ipOf } from '../../core/ip.js';
+import { endpointIp, formatCidr } from '../../core/ip.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { targetKey } from '../../core/target-address.js';
 import type { SleeveOverlay } from '../../fastdp/io/sleeve-overlay.js';
 import type { HostNetwork } from '../../host/index.js';
-import type { RemovalOptions } from '../../ipam/interfaces.js';
+import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
-import type { ConnectItem } from '../../mesh/peer/direct-peers.js';
+import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { AddressProbes, AddressService } from '../../workloads/index.js';
 import type { JoinService } from './join-service.js';
 import { type RemovedPeer, removePeer } from './remove-peer.js';
 import type { PeersState } from './state.js';
 import type { UnresolvedTargets } from './unresolved-targets.js';
-import { expectNotLeftOut } from './warnings.js';
+import { assertNotExcluded } from './warnings.js';
 
 export interface PeerCommandsDeps {
   readonly mesh: MeshRunner;
@@ -52,7 +52,7 @@ export class PeerCommands {
    */
   async connect(peers: readonly string[], replace: boolean): Promise<readonly string[]> {
     const { mesh, unresolved } = this.#deps;
-    const items: ConnectItem[] = [];
+    const items: ResolvedTarget[] = [];
     const errors: string[] = [];
     const results = await Promise.allSettled(peers.map((text) => this.#resolve(text)));
     for (const result of results) {
@@ -62,7 +62,7 @@ export class PeerCommands {
     // If no entry of the new list is valid, the old targets are kept.
     const replaces = replace && (items.length > 0 || peers.length === 0);
     if (replaces) unresolved.forget(null);
-    unresolved.follow(items);
+    unresolved.track(items);
     if (items.length > 0 || replaces) mesh.connect(items, replaces);
     await this.#deps.store.flush();
     return errors;
@@ -73,7 +73,7 @@ export class PeerCommands {
    * @throws {RequestError} If the target is an overlay address, because the mesh cannot run over
    *   itself.
    */
-  async #resolve(text: string): Promise<ConnectItem> {
+  async #resolve(text: string): Promise<ResolvedTarget> {
     const item = await resolveTarget(text);
     const networks = item.ips.map((ip) => this.#deps.host.routes.overlayNetworkOf(ip));
     const [network] = networks;
@@ -92,7 +92,7 @@ export class PeerCommands {
   async forget(peers: readonly string[]): Promise<readonly string[]> {
     const { unresolved, mesh, store } = this.#deps;
     const { targets: named, connections } = mesh.status();
-    const dialled = connections.flatMap(({ address }) => [address, ipOf(address) ?? '']);
+    const dialled = connections.flatMap(({ address }) => [address, endpointIp(address) ?? '']);
     const targets = new Set([...named, ...unresolved.texts, ...dialled]);
     mesh.forget(peers);
     // A hostname target can be forgotten by its IP address, so stop resolving those hostnames
@@ -103,7 +103,7 @@ export class PeerCommands {
     return peers.filter((peer) => !targets.has(targetKey(peer)));
   }
 
-  removePeer(peer: string, options: RemovalOptions): Promise<RemovedPeer> {
+  removePeer(peer: string, options: PeerRemovalOptions): Promise<RemovedPeer> {
     return removePeer(peer, options, this.#deps);
   }
 
@@ -115,7 +115,7 @@ export class PeerCommands {
   }
 
   joinToken({ seconds, uses }: JoinTokenRequest): JoinTokenReply {
-    expectNotLeftOut(this.#deps.mesh.status());
+    assertNotExcluded(this.#deps.mesh.status());
     const { token, expiresMs } = this.#deps.join.issue({ validMs: seconds * 1000, uses });
     return { token, expires: new Date(expiresMs).toISOString(), port: this.#port };
   }

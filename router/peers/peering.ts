@@ -5,32 +5,32 @@
  */
 
 import type { Env } from '../../core/env.js';
-import { offer } from '../../core/io/optional-listeners.js';
-import { cidrContains, formatCidr, ipOf } from '../../core/ip.js';
+import { openOptionalListener } from '../../core/io/optional-listeners.js';
+import { cidrContains, endpointIp, formatCidr } from '../../core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import { randomBelow } from '../../core/random.js';
 import type { Shutdown } from '../../core/shutdown.js';
 import type { StoredState } from '../../core/stored-state.js';
-import { portOf } from '../../core/target-address.js';
-import type { Host, HostNetwork } from '../../host/index.js';
+import { targetPort } from '../../core/target-address.js';
+import type { HostFeature, HostNetwork } from '../../host/index.js';
 import { MeshRunner } from '../../mesh/io/runner.js';
-import { Tcp } from '../../mesh/io/tcp.js';
+import { TcpTransport } from '../../mesh/io/tcp.js';
 import { isLanTarget } from '../../mesh/lan/multicast-discovery.js';
 import { Mesh } from '../../mesh/mesh.js';
-import type { NameHolder } from '../../mesh/peer/duplicate-peer-name.js';
+import type { PeerNameOwner } from '../../mesh/peer/duplicate-peer-name.js';
 import { IPV4_RANGE_FEATURE, IPV6_RANGE_FEATURE } from '../../mesh/peer/features.js';
 import type { KnownPeer } from '../../mesh/peer/known-neighbours.js';
 import type { DataPlane } from '../data-plane/index.js';
 import type { RouterConfig } from '../options/router-config.js';
 import { chooseStartTargets, continuesLastRun } from './choose-start-targets.js';
-import { firstConnections } from './first-connections.js';
+import { waitForInitialConnections } from './first-connections.js';
 import type { MembersStore } from './members-store.js';
 import { NetworkWatch } from './network-watch.js';
 import { PortMapping } from './port-mapping.js';
-import { SnapshotWatch } from './snapshot-watch.js';
 import type { PeersState } from './state.js';
 import { currentHostName } from './system-ids.js';
 import { UnresolvedTargets } from './unresolved-targets.js';
+import { VmCloneDetector } from './vm-clone-detector.js';
 
 /** The number of possible short IDs, which are 12 bits long. */
 const SHORT_IDS = 4096;
@@ -39,7 +39,7 @@ const FIRST_CONNECTION_WAIT_MS = 10_000;
 const RECORDS_WAIT_MS = 2000;
 
 /** Returns the local settings that are advertised to every peer in the handshake. */
-export function sharedFeatures({
+export function handshakeFeatures({
   ipam,
 }: Pick<RouterConfig, 'ipam'>): Readonly<Record<string, string>> {
   const ipv6Range = ipam?.ipv6Range ?? null;
@@ -65,10 +65,10 @@ export interface PeersContext {
 export interface PeeringDeps {
   readonly name: PeerName;
   readonly host: HostNetwork;
-  readonly hostModules: Pick<Host['hostModules'], 'twins'>;
+  readonly hostDeps: Pick<HostFeature['hostDeps'], 'twins'>;
   readonly dataPlane: Pick<DataPlane, 'overlay' | 'lanes' | 'kernel'>;
   /** Called after the mesh has stopped because another host has the same peer name. */
-  readonly onNameLost: (holder: NameHolder) => void;
+  readonly onNameLost: (holder: PeerNameOwner) => void;
 }
 
 export class Peering {
@@ -109,7 +109,7 @@ export class Peering {
    * Returns whether the records of other hosts have had time to arrive since startup, or none are
    * expected.
    */
-  hasHeardOthers(): boolean {
+  isInitialSyncDone(): boolean {
     const nowMs = this.#context.env.clock.nowMs();
     if (!this.#isConnecting) return false;
     const isAlone = this.mesh.topology.peers.size === 1;
@@ -129,11 +129,11 @@ export class Peering {
     const { LanDiscovery } = await import('./discovery-runner.js');
     const { name } = this.#deps;
     const discovery = new LanDiscovery(
-      { name, port, bridge, dockerBridges, door: members.members?.door ?? null },
+      { name, port, bridge, dockerBridges, psk: members.members?.door ?? null },
       { mesh: runner, env },
     );
     runner.addCounters(() => discovery.counters);
-    await offer('discovery', () => discovery.start(), env);
+    await openOptionalListener('discovery', () => discovery.start(), env);
     shutdown.add('LAN discovery', () => discovery.stop());
   }
 
@@ -143,7 +143,7 @@ export class Peering {
    */
   async connect(): Promise<void> {
     this.connected = this.#dialInitialTargets();
-    await firstConnections(this.connected, this.runner);
+    await waitForInitialConnections(this.connected, this.runner);
   }
 
   /** Stores the peer name and the targets of this run, once the start has succeeded. */
@@ -151,7 +151,7 @@ export class Peering {
     const { config, store } = this.#context;
     store.update({
       peerName: formatPeerName(this.#deps.name),
-      givenTargets: [...config.peers],
+      configuredTargets: [...config.peers],
       targets: [...this.targets],
     });
   }
@@ -167,7 +167,7 @@ export class Peering {
    */
   async setPeers(peers: readonly string[]): Promise<void> {
     const { store } = this.#context;
-    const before = store.state.givenTargets;
+    const before = store.state.configuredTargets;
     const removed = before.filter((peer) => !peers.includes(peer));
     const added = peers.filter((peer) => !before.includes(peer));
     if (removed.length > 0) {
@@ -175,7 +175,7 @@ export class Peering {
       this.runner.forget(removed);
     }
     if (added.length > 0) this.runner.connect(await this.unresolved.add(added), false);
-    store.update({ givenTargets: [...peers] });
+    store.update({ configuredTargets: [...peers] });
   }
 
   /** Starts watching the host's network, so that peers are redialled as soon as it changes. */
@@ -191,7 +191,7 @@ export class Peering {
     });
     // Record the current routes, so that later replacements can be detected.
     this.#deps.host.routes.check();
-    env.scheduler.every(1000, 'host addresses and routes', () => watch.look(), true);
+    env.scheduler.every(1000, 'host addresses and routes', () => watch.poll(), true);
     shutdown.add('network watcher', () => watch.close());
   }
 
@@ -221,10 +221,10 @@ export class Peering {
    */
   #watchForCloning(): void {
     const { shutdown, env } = this.#context;
-    const onCopied = (): void => this.runner.handleCopied();
-    const watch = new SnapshotWatch({ env, onCopied });
+    const onCloned = (): void => this.runner.handleCloned();
+    const watch = new VmCloneDetector({ env, onCloned });
     watch.start();
-    env.scheduler.every(500, 'VM clone detection', () => watch.look());
+    env.scheduler.every(500, 'VM clone detection', () => watch.poll());
     shutdown.add('VM clone detector', () => watch.stop());
   }
 
@@ -236,10 +236,10 @@ export class Peering {
     const { config, env } = this.#context;
     if (this.#context.members.members === null || !config.mapsPorts) return;
     const mapping = new PortMapping(config.port, {
-      isTranslated: () => this.mesh.isTranslated(),
+      isBehindNat: () => this.mesh.isBehindNat(),
       env,
     });
-    env.scheduler.every(5000, 'port mapping', () => mapping.look());
+    env.scheduler.every(5000, 'port mapping', () => mapping.refresh());
   }
 
   #chooseTargets(): {
@@ -247,11 +247,11 @@ export class Peering {
     readonly neighbours: readonly KnownPeer[];
   } {
     const { config, store } = this.#context;
-    const { givenTargets, targets, neighbours } = store.state;
+    const { configuredTargets, targets, neighbours } = store.state;
     const input = {
       given: config.peers,
       resume: config.resume,
-      stored: { given: givenTargets, targets },
+      stored: { given: configuredTargets, targets },
     };
     return {
       targets: chooseStartTargets(input),
@@ -265,10 +265,10 @@ export class Peering {
     const { config, env } = this.#context;
     const { random } = env;
     const { members } = this.#context.members;
-    const { name, hostModules, dataPlane } = this.#deps;
+    const { name, hostDeps, dataPlane } = this.#deps;
     const { overlay: sleeve, lanes } = dataPlane;
     const fastdp = dataPlane.kernel.overlay;
-    const ipv6Range = hostModules.twins.range;
+    const ipv6Range = hostDeps.twins.range;
     const overlay = [config.ipam?.universe ?? null, ipv6Range].filter((one) => one !== null);
     return new Mesh(
       {
@@ -286,9 +286,9 @@ export class Peering {
         connLimit: config.connLimit,
         eager: config.eager,
         trustedSubnets: config.trustedSubnets,
-        isOwn: (ip) => overlay.some((network) => cidrContains(network, ip)),
+        isOverlayAddress: (ip) => overlay.some((network) => cidrContains(network, ip)),
         ciphers: config.ciphers,
-        extraFeatures: sharedFeatures(config),
+        extraFeatures: handshakeFeatures(config),
       },
       { ...env, overlays: [...(fastdp === null ? [] : [fastdp]), sleeve, ...lanes] },
     );
@@ -299,15 +299,17 @@ export class Peering {
     const { host, onNameLost } = this.#deps;
     return new MeshRunner({
       mesh: this.mesh,
-      tcp: new Tcp({ addresses: config.host, port: config.port }, env),
+      tcp: new TcpTransport({ addresses: config.host, port: config.port }, env),
       ...env,
       onMembersChanged: () => members.update(),
       onNameLost,
       onTargetsChanged: (texts, neighbours) => {
-        const ips = neighbours.map(({ address }) => ipOf(address)).filter((ip) => ip !== null);
+        const ips = neighbours
+          .map(({ address }) => endpointIp(address))
+          .filter((ip) => ip !== null);
         host.setNeighbours(ips);
         const dialled = [...texts, ...neighbours.map(({ address }) => address)];
-        host.routes.setPeerPorts(dialled.flatMap((text) => portOf(text) ?? []));
+        host.routes.setPeerPorts(dialled.flatMap((text) => targetPort(text) ?? []));
         store.update({
           targets: texts.filter((text) => !isLanTarget(text)),
           neighbours: neighbours.map(({ name, address }) => ({

@@ -32,7 +32,7 @@ export interface PortMappingDeps {
    * Returns whether this host is behind NAT, meaning that neighbours see a source address that it
    * doesn't have.
    */
-  readonly isTranslated: () => boolean;
+  readonly isBehindNat: () => boolean;
   /** Overrides the default gateway lookup in tests. */
   readonly gateway?: () => Ip | null;
 }
@@ -52,10 +52,10 @@ export class PortMapping {
    * Requests or renews the mapping when it is due. Call it every few seconds. Most gateways don't
    * respond, which is not an error.
    */
-  async look(): Promise<void> {
-    const { isTranslated, gateway = defaultGateway } = this.#deps;
+  async refresh(): Promise<void> {
+    const { isBehindNat, gateway = defaultGateway } = this.#deps;
     const { clock, log } = this.#deps.env;
-    const router = clock.nowMs() >= this.#dueAtMs && isTranslated() ? gateway() : null;
+    const router = clock.nowMs() >= this.#dueAtMs && isBehindNat() ? gateway() : null;
     if (router === null) return;
     this.#dueAtMs = clock.nowMs() + RENEW_MS;
     const ports = await Promise.all([this.#map(router, 'tcp'), this.#map(router, 'udp')]);

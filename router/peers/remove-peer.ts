@@ -6,7 +6,7 @@
 import { parsePeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import { canParse } from '../../core/text.js';
-import type { RemovalOptions } from '../../ipam/interfaces.js';
+import type { PeerRemovalOptions } from '../../ipam/interfaces.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import type { AddressService } from '../../workloads/index.js';
 import type { PeersState } from './state.js';
@@ -15,7 +15,7 @@ export interface RemovedPeer {
   /** The number of addresses that this host took over. */
   readonly addresses: number;
   /** Whether the peer was one of this host's connection targets. */
-  readonly wasCalled: boolean;
+  readonly wasTarget: boolean;
 }
 
 export interface RemovePeerDeps {
@@ -31,7 +31,7 @@ export interface RemovePeerDeps {
  */
 export async function removePeer(
   nameOrNickname: string,
-  options: RemovalOptions,
+  options: PeerRemovalOptions,
   { ipam, mesh, store }: RemovePeerDeps,
 ): Promise<RemovedPeer> {
   // Resolve the nickname first, because IPAM forgets it once the peer's ranges are transferred.
@@ -39,7 +39,7 @@ export async function removePeer(
   const peer =
     owner?.peer ?? (canParse(parsePeerName)(nameOrNickname) ? parsePeerName(nameOrNickname) : null);
   const addresses = (await ipam?.runner.takeOver(nameOrNickname, options)) ?? 0;
-  const wasCalled = peer !== null && mesh.removePeer(peer);
+  const wasTarget = peer !== null && mesh.removePeer(peer);
   await store.flush();
-  return { addresses, wasCalled };
+  return { addresses, wasTarget };
 }

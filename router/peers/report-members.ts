@@ -1,7 +1,7 @@
 /** Builds the membership section of the report. */
 import type { ReportMembers } from '../../api/report.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { printable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/text.js';
 import type { Member } from '../../mesh/members/members.js';
 
 export interface MembersReportInput {
@@ -11,14 +11,14 @@ export interface MembersReportInput {
   readonly passwordFile: string | null;
   /** Nicknames by peer name, including those of offline hosts. */
   readonly nicknames: ReadonlyMap<PeerName, string>;
-  readonly isGoneForGood: (peer: PeerName) => boolean;
+  readonly hasLeftPermanently: (peer: PeerName) => boolean;
 }
 
 export function reportMembers(input: MembersReportInput): ReportMembers {
   const { localPeer, members, passwordFile, nicknames } = input;
   const common = ({ name, fingerprint }: Member) => ({
     Peer: formatPeerName(name),
-    NickName: printable(nicknames.get(name) ?? ''),
+    NickName: escapeUnprintable(nicknames.get(name) ?? ''),
     Fingerprint: fingerprint,
   });
   const removed = members.filter(({ isMember }) => !isMember);
@@ -29,9 +29,9 @@ export function reportMembers(input: MembersReportInput): ReportMembers {
       .filter(({ isMember }) => isMember)
       .map((member) => ({
         ...common(member),
-        LetInBy: member.letInBy === null ? null : formatPeerName(member.letInBy),
+        AdmittedBy: member.letInBy === null ? null : formatPeerName(member.letInBy),
         NewSince: member.newSinceMs === null ? null : new Date(member.newSinceMs).toISOString(),
-        HasLeft: input.isGoneForGood(member.name),
+        HasLeft: input.hasLeftPermanently(member.name),
       })),
     Removed: removed.map((member) => ({
       ...common(member),

@@ -14,13 +14,13 @@ import {
 import { RequestError } from '../../core/errors.js';
 import type { HttpRequest } from '../../core/io/http-routes.js';
 import {
+  booleanParameter,
   getRoute,
-  isOn,
-  parameters,
+  isParameterTrue,
+  parameterValues,
   postRoute,
   type Route,
   sendText,
-  switchParameter,
 } from '../../core/io/route-helpers.js';
 import type { MemberService } from './member-service.js';
 import type { PeerCommands } from './peer-commands.js';
@@ -50,7 +50,7 @@ export type PeerControl = Pick<PeerCommands, keyof PeerCommands>;
 
 export function peerRoutes(commands: PeerControl): Route[] {
   const peersOf = (request: HttpRequest): readonly string[] => {
-    const peers = parameters(request, 'peer');
+    const peers = parameterValues(request, 'peer');
     if (peers.length <= MAX_PEERS_PER_REQUEST) return peers;
     throw new RequestError(
       'too-many-peers',
@@ -64,7 +64,7 @@ export function peerRoutes(commands: PeerControl): Route[] {
       parameters: ['peer', 'replace'],
       handle: async (request, reply) => {
         const peers = peersOf(request);
-        const errors = await commands.connect(peers, switchParameter(request, 'replace'));
+        const errors = await commands.connect(peers, booleanParameter(request, 'replace'));
         if (errors.length > 0) throw new RequestError('peer-invalid', errors.join('\n'));
         return sendText(reply, 200, '');
       },
@@ -126,9 +126,12 @@ function peerRemovalRoutes(peers: PeerControl): Route[] {
       parameters: ['force', 'deleted'],
       handle: async (request, reply) => {
         const { name } = request.params as { name: string };
-        const options = { force: isOn(request, 'force'), isDeleted: isOn(request, 'deleted') };
-        const { addresses, wasCalled } = await peers.removePeer(name, options);
-        const isForgotten = addresses === 0 && wasCalled;
+        const options = {
+          force: isParameterTrue(request, 'force'),
+          isDeleted: isParameterTrue(request, 'deleted'),
+        };
+        const { addresses, wasTarget } = await peers.removePeer(name, options);
+        const isForgotten = addresses === 0 && wasTarget;
         const taken = `${addresses} IPs taken over from ${name}\n`;
         return sendText(reply, 200, isForgotten ? `no longer dialling ${name}\n` : taken);
       },

@@ -11,7 +11,7 @@ export const peersState = z.object({
   /** The connection targets, as the user entered them. */
   targets: z.array(z.string()).default([]),
   /** The peers from the command line or the configuration file at the last start. */
-  givenTargets: z.array(z.string()).default([]),
+  configuredTargets: z.array(z.string()).default([]),
   /** Previously connected peers, with the addresses at which they can be dialled. */
   neighbours: z.array(z.object({ name: z.string(), address: z.string() })).default([]),
   /**
@@ -20,7 +20,7 @@ export const peersState = z.object({
    */
   memberNicknames: z.record(z.string(), z.string()).default({}),
   /** The last peer name that this host gave up after a name conflict. */
-  lostName: z
+  nameConflict: z
     .object({
       /** The old peer name, in MAC address format. */
       name: z.string(),
@@ -39,7 +39,7 @@ export type PeersState = z.infer<typeof peersState>;
  * Drops the names and addresses that cannot be parsed, for example after a manual edit.
  * @param isReadable Runs a check, and returns false after logging a warning if the check throws.
  */
-export function readablePeersState(
+export function sanitizePeersState(
   { peerName, neighbours }: PeersState,
   isReadable: (check: () => void) => boolean,
 ): Pick<PeersState, 'peerName' | 'neighbours'> {

@@ -8,7 +8,7 @@ import { errorCode, errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { resolveTarget } from '../../mesh/io/resolve-target.js';
-import type { ConnectItem } from '../../mesh/peer/direct-peers.js';
+import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
 import type { ConnectionStatus } from '../../mesh/status.js';
 
 const FIRST_RETRY_MS = 5_000;
@@ -19,9 +19,9 @@ const LOOKUP_WAIT_MS = 500;
 export interface UnresolvedTargetsDeps {
   readonly log: Logger;
   /** Called when a target resolves after `add` has returned, and whenever its addresses change. */
-  readonly onResolved: (item: ConnectItem) => void;
+  readonly onResolved: (item: ResolvedTarget) => void;
   /** Resolves a target. The default is the system resolver. */
-  readonly resolve?: (text: string) => Promise<ConnectItem>;
+  readonly resolve?: (text: string) => Promise<ResolvedTarget>;
 }
 
 interface Failure {
@@ -31,7 +31,7 @@ interface Failure {
 
 export class UnresolvedTargets {
   readonly #deps: UnresolvedTargetsDeps;
-  readonly #resolve: (text: string) => Promise<ConnectItem>;
+  readonly #resolve: (text: string) => Promise<ResolvedTarget>;
   /**
    * The last error of each unresolved target, or null before the first attempt. BOUNDED by the
    * number of targets.
@@ -70,7 +70,7 @@ export class UnresolvedTargets {
       retryAt: this.#retryAtMs,
       protocolVersion: null,
       ipv6Range: null,
-      isOriginal: false,
+      isLegacy: false,
     }));
   }
 
@@ -78,7 +78,7 @@ export class UnresolvedTargets {
    * Adds targets and returns those that resolve promptly. The rest are reported later through
    * `onResolved`.
    */
-  async add(texts: readonly string[]): Promise<readonly ConnectItem[]> {
+  async add(texts: readonly string[]): Promise<readonly ResolvedTarget[]> {
     for (const text of texts) this.#waiting.set(text, null);
     const items = await this.#attempt(texts);
     this.#schedule(this.#retryMs);
@@ -86,7 +86,7 @@ export class UnresolvedTargets {
   }
 
   /** Starts periodic lookups for targets that the caller has already resolved. */
-  follow(items: readonly ConnectItem[]): void {
+  track(items: readonly ResolvedTarget[]): void {
     for (const item of items) this.#recordAddresses(item);
     if (this.#timer === null) this.#schedule(this.#retryMs);
   }
@@ -113,8 +113,8 @@ export class UnresolvedTargets {
   /**
    * Looks up all targets concurrently, because each lookup can take 30 s if the DNS server is down.
    */
-  async #attempt(texts: readonly string[]): Promise<readonly ConnectItem[]> {
-    const items: ConnectItem[] = [];
+  async #attempt(texts: readonly string[]): Promise<readonly ResolvedTarget[]> {
+    const items: ResolvedTarget[] = [];
     let isLate = false;
     const lookups = texts.map(async (text) => {
       const item = await this.#lookUp(text);
@@ -133,7 +133,7 @@ export class UnresolvedTargets {
   }
 
   /** Resolves one target. Returns null if the lookup fails or the addresses are unchanged. */
-  async #lookUp(text: string): Promise<ConnectItem | null> {
+  async #lookUp(text: string): Promise<ResolvedTarget | null> {
     if (this.#inProgress.has(text)) return null;
     this.#inProgress.add(text);
     try {
@@ -151,7 +151,7 @@ export class UnresolvedTargets {
     }
   }
 
-  #hasMoved({ text, ips }: ConnectItem): boolean {
+  #hasMoved({ text, ips }: ResolvedTarget): boolean {
     const before = this.#resolved.get(text);
     const now = ips.join(' ');
     if (before === undefined || before === now) return false;
@@ -160,7 +160,7 @@ export class UnresolvedTargets {
     return true;
   }
 
-  #recordAddresses({ text, ips }: ConnectItem): void {
+  #recordAddresses({ text, ips }: ResolvedTarget): void {
     if (parseTargetAddress(text).ip === null) this.#resolved.set(text, ips.join(' '));
   }
 

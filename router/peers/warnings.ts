@@ -1,16 +1,16 @@
 /**
  * Derives health warnings from the status of the mesh. Each warning gives the cause and the fix.
  */
-import { explainRefusal } from '../../api/faults.js';
+import { explainNetworkRejection } from '../../api/faults.js';
 import { RequestError } from '../../core/errors.js';
 import type { Health } from '../../core/health.js';
-import { type Cidr, formatCidr, ipOf, isIpv6 } from '../../core/ip.js';
+import { type Cidr, endpointIp, formatCidr, isIpv6 } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { printable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/text.js';
 import type { HostNetwork } from '../../host/index.js';
-import { LOOPED_LIMIT } from '../../host/index.js';
+import { LOOPED_PORT_FRAMES_PER_SECOND } from '../../host/index.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import type { Facts } from './host-facts.js';
+import type { RouterInfo } from './router-info.js';
 
 /** Maximum number of hosts named in one warning. */
 const MAX_NAMED = 3;
@@ -19,7 +19,7 @@ const MAX_NAMED = 3;
  * Warns if a connected peer uses a different IPv6 range. `localRange` is null if IPv6 is disabled
  * on this host.
  */
-export function reviewIpv6(
+export function updateIpv6RangeWarning(
   health: Health,
   localRange: Cidr | null,
   { connections }: Pick<MeshStatus, 'connections'>,
@@ -28,7 +28,7 @@ export function reviewIpv6(
   const others = connections.flatMap(({ peer, ipv6Range }) =>
     peer === null || ipv6Range === null || ipv6Range === range
       ? []
-      : `${printable(peer.nickname)} has ${ipv6Range}`,
+      : `${escapeUnprintable(peer.nickname)} has ${ipv6Range}`,
   );
   const more = others.length > MAX_NAMED ? ` and ${others.length - MAX_NAMED} others differ` : '';
   const text = `IPv6 range mismatch: this host uses ${range}, but ${others.slice(0, MAX_NAMED).join(', ')}${more}, so their workloads cannot reach each other over IPv6. Use the same --ipalloc-range and --ipalloc-range6 on all hosts`;
@@ -39,18 +39,18 @@ export function reviewIpv6(
  * Warns about forwarding loops. Only hosts with a looping port warn, because the fix refers to a
  * local port.
  */
-export function reviewLoops(
+export function updateLoopWarning(
   health: Health,
-  facts: ReadonlyMap<PeerName, Facts>,
+  facts: ReadonlyMap<PeerName, RouterInfo>,
   { name: self, peers }: Pick<MeshStatus, 'name' | 'peers'>,
 ): void {
   const own = facts.get(self)?.loopedPorts ?? [];
   const others = peers.flatMap(({ name, nickname }) => {
     const ports = name === self ? [] : (facts.get(name)?.loopedPorts ?? []);
-    return ports.map((port) => `${port} on ${printable(nickname)}`);
+    return ports.map((port) => `${port} on ${escapeUnprintable(nickname)}`);
   });
   const ports = [...own.map((port) => `${port} on this host`), ...others.slice(0, MAX_NAMED)];
-  const text = `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${LOOPED_LIMIT} frames per second. Unless you are logged in through that port, detach it with 'ip link set ${own[0]} nomaster'`;
+  const text = `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${LOOPED_PORT_FRAMES_PER_SECOND} frames per second. Unless you are logged in through that port, detach it with 'ip link set ${own[0]} nomaster'`;
   health.set('loop', own.length === 0 ? null : text);
 }
 
@@ -58,12 +58,12 @@ export function reviewLoops(
  * Returns a warning if an unreachable peer's underlay address is inside an overlay network, or null
  * otherwise.
  */
-export function misledText(
+export function underlayOverlapWarning(
   { connections }: MeshStatus,
   host: Pick<HostNetwork, 'routes'>,
 ): string | null {
   const failing = connections.filter(({ outbound, state }) => outbound && state !== 'established');
-  const addresses = new Set(failing.map(({ address }) => ipOf(address)));
+  const addresses = new Set(failing.map(({ address }) => endpointIp(address)));
   for (const address of addresses) {
     if (address === null || isIpv6(address)) continue;
     const network = host.routes.overlayNetworkOf(address);
@@ -78,8 +78,8 @@ export function misledText(
  * Returns the reason why the other hosts reject this host, or null if any is connected or none
  * rejects it.
  */
-export const refusalOf = ({ connections }: Pick<MeshStatus, 'connections'>) =>
-  explainRefusal(
+export const findExclusionReason = ({ connections }: Pick<MeshStatus, 'connections'>) =>
+  explainNetworkRejection(
     connections.map(({ state, lastError }) => ({ state, code: lastError?.code ?? null })),
   );
 
@@ -88,8 +88,8 @@ export const refusalOf = ({ connections }: Pick<MeshStatus, 'connections'>) =>
  * network while this host is excluded from it.
  * @throws {RequestError} `left-out` if the other hosts reject this host.
  */
-export function expectNotLeftOut(status: Pick<MeshStatus, 'connections'>): void {
-  const refusal = refusalOf(status);
+export function assertNotExcluded(status: Pick<MeshStatus, 'connections'>): void {
+  const refusal = findExclusionReason(status);
   if (refusal === null) return;
   throw new RequestError('left-out', `${refusal.fault}; to rejoin, ${refusal.fix}`, 409);
 }

@@ -6,7 +6,7 @@ import { settingsFromArguments } from '../options/option-sources.js';
 import { PASSWORD_VARIABLE, redactArguments } from '../options/password.js';
 
 /** The original arguments and environment, including secrets. */
-export interface GivenSecrets {
+export interface UnredactedInvocation {
   readonly argv: readonly string[];
   readonly env: Readonly<Record<string, string | undefined>>;
 }
@@ -15,7 +15,10 @@ export interface GivenSecrets {
  * Moves the password from the arguments to the environment, for starting a child process. Any local
  * user could read a password in the child's arguments until the child hides them.
  */
-export function inEnvironment({ argv, env }: GivenSecrets): GivenSecrets {
+export function movePasswordToEnvironment({
+  argv,
+  env,
+}: UnredactedInvocation): UnredactedInvocation {
   const { settings } = settingsFromArguments(argv);
   const password = settings.findLast(({ option }) => option === 'password')?.value ?? '';
   if (password === '') return { argv, env };
@@ -33,7 +36,7 @@ export function inEnvironment({ argv, env }: GivenSecrets): GivenSecrets {
  * @param title The name that process listings will show, such as `weaver`.
  * @returns The original values, which the caller should keep no longer than necessary.
  */
-export function concealSecrets(title: string): GivenSecrets {
+export function concealSecrets(title: string): UnredactedInvocation {
   const given = { argv: process.argv.slice(2), env: { ...process.env } };
   process.title = title;
   process.argv.splice(2, Infinity, ...redactArguments(given.argv));

@@ -3,26 +3,26 @@
  * settings.
  */
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
-import type { Host } from '../../host/index.js';
-import { callOnTrial, type TrialOptions } from '../../mesh/io/trial-call.js';
+import type { HostFeature } from '../../host/index.js';
+import { type HandshakeProbeOptions, probeHandshake } from '../../mesh/io/handshake-probe.js';
 import { continuesLastRun } from '../peers/choose-start-targets.js';
-import { sharedFeatures } from '../peers/peering.js';
+import { handshakeFeatures } from '../peers/peering.js';
 import type { RouterDeps, RunContext } from '../run-context.js';
 import { TakeOver } from './take-over.js';
 
 /** The run that is starting. Both fields change during startup, so they are read on demand. */
 interface StartingRun {
   readonly context: RunContext;
-  readonly host: Pick<Host, 'hasBridge'> | null;
+  readonly host: Pick<HostFeature, 'hasBridge'> | null;
 }
 
 export function createTakeOver(run: StartingRun, processEnv: RouterDeps['processEnv']): TakeOver {
   const { config, env } = run.context;
   return new TakeOver(config, {
     env,
-    rehearse: () => tryDryRun(run, processEnv),
+    dryRun: () => tryDryRun(run, processEnv),
     newPeers: () => newPeers(run.context),
-    call: (address) => callOnTrial(address, trialOptions(run.context), { random: env.random }),
+    probe: (address) => probeHandshake(address, trialOptions(run.context), { random: env.random }),
   });
 }
 
@@ -35,11 +35,11 @@ async function tryDryRun(
   if (host === null || !host.hasBridge()) {
     return `the bridge ${bridge} is not in this process's network namespace; run the new router in the host's namespace`;
   }
-  const { rehearse } = await import('./rehearsal.js');
-  return await rehearse({
+  const { dryRunRouter } = await import('./dry-run.js');
+  return await dryRunRouter({
     dbPrefix,
     socketPath: socketPath ?? '',
-    words: context.words,
+    args: context.args,
     password: context.members.password,
     env: processEnv,
   });
@@ -48,18 +48,18 @@ async function tryDryRun(
 /** Returns the configured peers, or none if this run continues with the old router's targets. */
 function newPeers({ config, store }: RunContext): readonly string[] {
   const { peers: given, resume } = config;
-  const stored = { given: store.state.givenTargets, targets: store.state.targets };
+  const stored = { given: store.state.configuredTargets, targets: store.state.targets };
   return continuesLastRun({ given, resume, stored }) ? [] : given;
 }
 
-function trialOptions({ config, members }: RunContext): TrialOptions {
+function trialOptions({ config, members }: RunContext): HandshakeProbeOptions {
   const password = members.password && parseNetworkPassword(members.password);
   return {
     minVersion: config.minProtocolVersion,
     maxVersion: config.maxProtocolVersion,
     addresses: config.host,
     password,
-    extraFeatures: sharedFeatures(config),
+    extraFeatures: handshakeFeatures(config),
     // Traffic between trusted subnets is not encrypted.
     ciphers: password !== null && config.trustedSubnets.length === 0 ? config.ciphers : null,
   };

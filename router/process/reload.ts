@@ -18,7 +18,7 @@ const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-fl
  */
 const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['db-prefix', 'socket']);
 
-export interface ReloadDeps {
+export interface ConfigReloaderDeps {
   /** Reads all configuration sources again. */
   readonly read: () => StartRequest;
   readonly log: Logger;
@@ -38,14 +38,14 @@ export interface ReloadDeps {
   };
 }
 
-export class Reload {
+export class ConfigReloader {
   readonly #started: LoadedConfig;
-  readonly #deps: ReloadDeps;
+  readonly #deps: ConfigReloaderDeps;
   #last: Promise<void>;
   #allow: () => void = () => {};
 
   /** Creates the reloader. `started` is the configuration with which the router was started. */
-  constructor(started: LoadedConfig, deps: ReloadDeps) {
+  constructor(started: LoadedConfig, deps: ConfigReloaderDeps) {
     this.#started = started;
     this.#deps = deps;
     this.#warnAboutOverrides(started);
@@ -104,8 +104,8 @@ export class Reload {
     log.info('configuration reloaded', { options: loaded.given });
   }
 
-  #warnAboutOverrides({ withoutEffect }: LoadedConfig): void {
-    this.#deps.health.set('configuration', withoutEffect);
+  #warnAboutOverrides({ overrideWarnings }: LoadedConfig): void {
+    this.#deps.health.set('configuration', overrideWarnings);
   }
 
   /** Returns the names of the changed options that require a restart. */

@@ -1,17 +1,17 @@
 /** Turns startup errors into messages for the user. */
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
-import { whyTaken } from '../../core/listen-address.js';
+import { describeBindError } from '../../core/listen-address.js';
 import type { RouterConfig } from '../options/router-config.js';
 
 /**
  * Returns the error message for a failed start, with a hint for common causes such as another
  * running router.
  */
-export function startFailureText(error: unknown, config: RouterConfig): string {
+export function describeStartFailure(error: unknown, config: RouterConfig): string {
   const isDenied = /\b(EACCES|EPERM)\b/.test(errorText(error));
   if (isDenied && process.getuid?.() !== 0) return `${errorText(error)}; run weaver as root`;
   if (config.host.length > 0 && /EADDRNOTAVAIL/i.test(`${errorCode(error)} ${errorText(error)}`)) {
-    return `--host ${config.host.join(',')}: ${whyTaken('EADDRNOTAVAIL')}; see 'ip -br address'`;
+    return `--host ${config.host.join(',')}: ${describeBindError('EADDRNOTAVAIL')}; see 'ip -br address'`;
   }
   if (!(error instanceof WeaveError)) return errorText(error);
   const inUse = ['tcp-eaddrinuse', 'udp-port-in-use'].includes(error.code);

@@ -7,19 +7,19 @@
  */
 import { type ChildProcess, spawn } from 'node:child_process';
 import type { Logger } from '../../core/log.js';
-import { type GivenSecrets, inEnvironment } from './conceal-secrets.js';
+import { movePasswordToEnvironment, type UnredactedInvocation } from './conceal-secrets.js';
 
 export interface SuccessorDeps {
   /** The script path, arguments and environment with which this process was started. */
   readonly program: string;
-  readonly given: GivenSecrets;
+  readonly given: UnredactedInvocation;
   readonly running: string;
   /** Returns the currently installed version. */
   readonly installed: () => string;
   readonly log: Logger;
 }
 
-export class Successor {
+export class SuccessorProcess {
   readonly #deps: SuccessorDeps;
   #process: ChildProcess | null = null;
   /**
@@ -78,7 +78,7 @@ export class Successor {
       return true;
     }
     // This process may itself have been started with --take-over, so avoid passing it twice.
-    const { argv: words, env } = inEnvironment(given);
+    const { argv: words, env } = movePasswordToEnvironment(given);
     const options = words.filter((word) => word !== '--take-over');
     const argv = [...process.execArgv, program, ...options, '--take-over'];
     const successor = spawn(process.execPath, argv, { stdio: 'inherit', env });

@@ -7,13 +7,13 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { httpTransport } from '../../api/io/http-transport.js';
 import { RouterClient } from '../../api/router-client.js';
-import { Unreachable } from '../../api/transport.js';
+import { RouterUnreachableError } from '../../api/transport.js';
 import type { Env } from '../../core/env.js';
 import { errorText, WeaveError } from '../../core/errors.js';
 import { formatEndpoint, parseEndpoint } from '../../core/ip.js';
 import { parseTargetAddress } from '../../core/target-address.js';
 import { StateLock } from '../../host/index.js';
-import type { TrialAnswer } from '../../mesh/io/trial-call.js';
+import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
 
 /**
  * How long a normal start waits for the state lock, which a router that is shutting down may still
@@ -62,11 +62,11 @@ export interface TakeOverDeps {
    * Performs a dry run in a private network namespace. Returns the reason for a failure, or null on
    * success.
    */
-  readonly rehearse: () => Promise<string | null>;
+  readonly dryRun: () => Promise<string | null>;
   /** Returns the configured peers, or none if they are the same as the running router's. */
   readonly newPeers: () => readonly string[];
   /** Probes the router at `ip:port` to check whether it would accept a connection. */
-  readonly call: (address: string) => Promise<TrialAnswer>;
+  readonly probe: (address: string) => Promise<HandshakeProbeResult>;
 }
 
 interface Neighbour {
@@ -129,7 +129,7 @@ export class TakeOver {
     const { log } = this.#deps.env;
     const running = this.#running;
     if (this.#lock.tryAcquire() || running === null) return;
-    const fault = await this.#deps.rehearse();
+    const fault = await this.#deps.dryRun();
     if (fault !== null) {
       throw new WeaveError(
         'trial-failed',
@@ -157,7 +157,7 @@ export class TakeOver {
    * @throws {WeaveError} `trial-failed`
    */
   async #awaitAcceptance(running: RouterClient): Promise<void> {
-    const { newPeers, call } = this.#deps;
+    const { newPeers, probe: call } = this.#deps;
     const { clock, log } = this.#deps.env;
     const given = addressesOf(newPeers(), this.#options.port);
     const accepted = new Set<string>();
@@ -221,7 +221,7 @@ interface Blocker {
 async function probeNeighbours(
   neighbours: readonly Neighbour[],
   accepted: Set<string>,
-  call: TakeOverDeps['call'],
+  call: TakeOverDeps['probe'],
 ): Promise<Blocker | null> {
   const open = neighbours.filter(({ address }) => !accepted.has(address));
   let refusal: Blocker | null = null;
@@ -252,7 +252,7 @@ async function requestHandOver(running: RouterClient): Promise<boolean> {
     await running.handOver();
     return true;
   } catch (error) {
-    if (error instanceof Unreachable && error.reason === 'refused') return false;
+    if (error instanceof RouterUnreachableError && error.reason === 'refused') return false;
     const text = `the running router did not hand over: ${errorText(error)}; stop it first`;
     throw new WeaveError('hand-over-refused', text);
   }

@@ -5,7 +5,7 @@
  * faster.
  */
 import type { Logger } from '../../core/log.js';
-import { preferThisSession, preferThisThread } from '../../sys/scheduling.js';
+import { setAutogroupNice, setThreadNice } from '../../sys/scheduling.js';
 
 /**
  * This nice value gives the control thread three times the scheduler weight of a data plane thread.
@@ -14,8 +14,8 @@ const CONTROL_NICE = -15;
 const SESSION_NICE = -10;
 
 /** Raises the priorities. Without CAP_SYS_NICE, they are left unchanged. */
-export function preferControlThread(log: Logger): void {
-  for (const code of [preferThisThread(CONTROL_NICE), preferThisSession(SESSION_NICE)]) {
+export function raiseControlThreadPriority(log: Logger): void {
+  for (const code of [setThreadNice(CONTROL_NICE), setAutogroupNice(SESSION_NICE)]) {
     if (code !== null) log.debug('failed to raise the priority of the control thread', { code });
   }
 }

@@ -1,12 +1,12 @@
 /** The entry point for the report, the status output, the metrics and the health probes. */
 import type { Feature } from '../../api/feature.js';
-import type { Endpoint } from '../../api/find-endpoint.js';
+import type { ResolvedEndpoint } from '../../api/find-endpoint.js';
 import { Reporter, type ReporterContext, type ReportSources } from './reporter.js';
 
 export interface Reporting extends Feature {
   readonly reporter: Reporter;
   /** Resolves the name of a host, pod or other workload, or an address. */
-  findEndpoint(name: string): Promise<Endpoint>;
+  findEndpoint(name: string): Promise<ResolvedEndpoint>;
 }
 
 export async function startReporting(

@@ -5,9 +5,15 @@
  * Source: docs/reference/metrics.md 2, 4.
  */
 import type { Report, ReportExtras } from '../../api/report.js';
-import { counter, each, gauge, type MetricFamily, metricsText } from '../../core/metrics.js';
+import {
+  counter,
+  gauge,
+  type MetricFamily,
+  renderMetrics,
+  samplesByLabel,
+} from '../../core/metrics.js';
 
-export interface ProcessFigures {
+export interface ProcessStats {
   /** The event loop delay since the last reading, in seconds. */
   readonly eventLoopDelay: { readonly median: number; readonly p99: number; readonly max: number };
   readonly cpuSeconds: { readonly user: number; readonly system: number };
@@ -22,7 +28,7 @@ export interface ProcessFigures {
 interface Scrape {
   readonly report: Report;
   readonly own: Partial<ReportExtras>;
-  readonly process: ProcessFigures;
+  readonly process: ProcessStats;
 }
 
 const PROCESS: readonly MetricFamily<Scrape>[] = [
@@ -65,7 +71,7 @@ const PROCESS: readonly MetricFamily<Scrape>[] = [
   gauge(
     'weave_event_loop_delay_seconds',
     'Event loop delay of the control thread since the last scrape.',
-    ({ process }) => each('statistic', process.eventLoopDelay),
+    ({ process }) => samplesByLabel('statistic', process.eventLoopDelay),
   ),
 ];
 
@@ -73,7 +79,7 @@ const DAEMON: readonly MetricFamily<Scrape>[] = [
   gauge(
     'weave_build_info',
     'Build information. The value is always 1, and the version is a label.',
-    ({ report }) => each('version', { [report.Version]: 1 }),
+    ({ report }) => samplesByLabel('version', { [report.Version]: 1 }),
   ),
   gauge(
     'weave_ready',
@@ -86,7 +92,7 @@ const DAEMON: readonly MetricFamily<Scrape>[] = [
     ({ own }) => own.Warnings?.length ?? 0,
   ),
   counter('weave_api_rejections_total', 'Rejected API requests, by reason.', ({ own }) =>
-    each('reason', own.ApiRejections),
+    samplesByLabel('reason', own.ApiRejections),
   ),
 ];
 
@@ -98,7 +104,7 @@ const FAMILIES = [...PROCESS, ...DAEMON];
  */
 export function routerMetrics(
   report: Report,
-  process: ProcessFigures,
+  process: ProcessStats,
   featureMetrics: readonly MetricFamily<Report>[] = [],
 ): Promise<string> {
   const own: Partial<ReportExtras> = report.WeaveNet ?? {};
@@ -106,5 +112,5 @@ export function routerMetrics(
     ([kind, name, help, read]): MetricFamily<Scrape> => [kind, name, help, () => read(report)],
   );
   const scrape = { report, own, process };
-  return metricsText([...FAMILIES, ...families], scrape);
+  return renderMetrics([...FAMILIES, ...families], scrape);
 }

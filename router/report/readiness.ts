@@ -3,11 +3,11 @@
  * data path works, because it depends on heartbeats sent over that path. A host without peers sends
  * a probe frame through the TAP device instead.
  */
-import { codeOf, type FaultCode, faultOf } from '../../api/faults.js';
+import { describeFault, type FaultCode, toFaultCode } from '../../api/faults.js';
 import type { MeshStatus } from '../../mesh/status.js';
-import { refusalOf } from '../peers/warnings.js';
+import { findExclusionReason } from '../peers/warnings.js';
 
-export interface ProbeResult {
+export interface HealthProbeResult {
   readonly ok: boolean;
   /** A one-line explanation of the result. */
   readonly text: string;
@@ -22,7 +22,7 @@ export interface ReadinessDeps {
    * Returns the reason why network policies are not enforced, or null if they are enforced or
    * disabled.
    */
-  readonly policyFault: () => string | null;
+  readonly policyProblem: () => string | null;
   /** Returns the reason why local clients cannot reach the API socket, or null if they can. */
   readonly socketFault: () => string | null;
   /** Returns a description of an IP address conflict with another host, or null. */
@@ -54,7 +54,7 @@ export class Readiness {
     this.#deps = deps;
   }
 
-  live(): ProbeResult {
+  live(): HealthProbeResult {
     const ageMs = this.#deps.loopAgeMs();
     if (ageMs < MAX_LOOP_AGE_MS) return { ok: true, text: 'ok' };
     const seconds = Math.round(ageMs / 1000);
@@ -65,19 +65,19 @@ export class Readiness {
   }
 
   /** Checks whether the router can serve its own host, regardless of the state of its peers. */
-  serves(): ProbeResult {
+  checkLocal(): HealthProbeResult {
     const live = this.live();
     if (!live.ok) return live;
     if (!this.#deps.started()) return { ok: false, text: 'the router is starting' };
     const missing = this.#deps.socketFault();
     if (missing !== null) return { ok: false, text: missing };
-    const fault = this.#deps.policyFault();
+    const fault = this.#deps.policyProblem();
     if (fault !== null) return { ok: false, text: `network policies are not enforced: ${fault}` };
     return { ok: true, text: 'ok' };
   }
 
-  async ready(): Promise<ProbeResult> {
-    const own = this.serves();
+  async ready(): Promise<HealthProbeResult> {
+    const own = this.checkLocal();
     if (!own.ok) return own;
     const conflict = this.#deps.addressFault();
     if (conflict !== null) return { ok: false, text: conflict };
@@ -92,12 +92,12 @@ export class Readiness {
     if (others + undecided > 0) {
       return { ok: false, text: 'no heartbeat has been received over the data path from any peer' };
     }
-    const refusal = refusalOf({ connections });
+    const refusal = findExclusionReason({ connections });
     if (refusal !== null) return { ok: false, text: refusal.fault };
     for (const { outbound, lastError, address } of connections) {
-      const code = codeOf(lastError?.code);
+      const code = toFaultCode(lastError?.code);
       if (!outbound || code === null || !PASSWORD_MISMATCH.has(code)) continue;
-      return { ok: false, text: `cannot connect to ${address}: ${faultOf(code).text}` };
+      return { ok: false, text: `cannot connect to ${address}: ${describeFault(code).text}` };
     }
     this.#probe ??= this.#deps.probeDevice().finally(() => {
       this.#probe = null;

@@ -14,18 +14,18 @@ import type {
   ReportRoundTrip,
   ReportRouter,
 } from '../../api/report.js';
-import { mapOf, presentLists } from '../../core/exact-json.js';
+import { keepEmptyLists, toGoMap } from '../../core/exact-json.js';
 import { formatMac } from '../../core/mac.js';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../core/peer-name.js';
-import { printable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/text.js';
 import type { DataPlaneStatus } from '../../fastdp/status.js';
-import type { DirectFault } from '../../mesh/pair/direct-links-through-nat.js';
+import type { HolePunchFailure } from '../../mesh/pair/direct-links-through-nat.js';
 import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/status.js';
 import {
   type DataPlaneReportInput,
-  fastdpFault,
+  fastdpUnavailableReason,
   reportDataPlane,
-  reportKernel,
+  reportKernelForwarding,
 } from '../data-plane/report.js';
 
 export interface ReportInput extends DataPlaneReportInput {
@@ -55,7 +55,7 @@ export function buildReport(input: ReportInput): Report {
     Proxy: undefined,
     Plugin: undefined,
     ...merged(input, 'legacy'),
-    WeaveNet: presentLists({ ...buildExtras(input), ...merged(input, 'extras') }),
+    WeaveNet: keepEmptyLists({ ...buildExtras(input), ...merged(input, 'extras') }),
   };
 }
 
@@ -82,7 +82,7 @@ function buildRouter(input: ReportInput): ReportRouter {
     Encryption: mesh.encryption,
     PeerDiscovery: mesh.discovery,
     Name: formatPeerName(mesh.name),
-    NickName: printable(mesh.nickname),
+    NickName: escapeUnprintable(mesh.nickname),
     Port: input.port,
     Peers: mesh.peers.map(buildPeer),
     get UnicastRoutes() {
@@ -95,13 +95,13 @@ function buildRouter(input: ReportInput): ReportRouter {
     },
     Connections: mesh.connections.map((connection) => buildConnection(connection, mesh.encryption)),
     TerminationCount: mesh.terminationCount,
-    Targets: mesh.targets.map(printable),
-    OverlayDiagnostics: mapOf({
+    Targets: mesh.targets.map(escapeUnprintable),
+    OverlayDiagnostics: toGoMap({
       sleeve: { ...input.diagnostics, ...merged(input, 'diagnostics') },
     }),
-    TrustedSubnets: presentLists([...mesh.trustedSubnets]),
+    TrustedSubnets: keepEmptyLists([...mesh.trustedSubnets]),
     Interface: `${input.tapName} (via TAP)`,
-    CaptureStats: mapOf<number>(
+    CaptureStats: toGoMap<number>(
       dataPlane === null
         ? {}
         : {
@@ -120,15 +120,15 @@ function buildPeer(peer: PeerStatus): ReportPeer {
   let connections: ReportPeer['Connections'] | undefined;
   return {
     Name: formatPeerName(peer.name),
-    NickName: printable(peer.nickname),
+    NickName: escapeUnprintable(peer.nickname),
     UID: peer.uid,
     ShortID: peer.shortId ?? 0,
     Version: peer.version,
     get Connections() {
       connections ??= peer.connections.map((connection) => ({
         Name: formatPeerName(connection.peer),
-        NickName: printable(connection.nickname),
-        Address: printable(connection.address),
+        NickName: escapeUnprintable(connection.nickname),
+        Address: escapeUnprintable(connection.address),
         Outbound: connection.outbound,
         Established: connection.established,
       }));
@@ -178,19 +178,20 @@ function buildConnection(connection: ConnectionStatus, password: boolean): Repor
     Outbound: connection.outbound,
     State: connection.state,
     Info: connectionInfo(connection, password),
-    Attrs: overlay === null ? null : mapOf({ name: overlay, ...attributes }),
+    Attrs: overlay === null ? null : toGoMap({ name: overlay, ...attributes }),
   };
 }
 
 function connectionInfo(connection: ConnectionStatus, password: boolean): string {
   const { state, retryAt } = connection;
-  const errorText = printable(connection.lastError?.text ?? '');
+  const errorText = escapeUnprintable(connection.lastError?.text ?? '');
   switch (state) {
     case 'established':
     case 'pending': {
       const word = isDataEncrypted(connection) ? 'encrypted' : 'unencrypted';
       const peer = connection.peer;
-      const who = peer === null ? '' : `${formatPeerName(peer.name)}(${printable(peer.nickname)})`;
+      const who =
+        peer === null ? '' : `${formatPeerName(peer.name)}(${escapeUnprintable(peer.nickname)})`;
       const seal = password ? `${word.padEnd(11)} ` : '';
       const fault = errorText === '' ? '' : ` (${errorText})`;
       return `${seal}${(connection.overlay ?? 'none').padEnd(6)} ${who}${fault}`;
@@ -225,7 +226,7 @@ function retryText(at: number | null): string {
 }
 
 /** Explains why a direct connection to a peer failed, and how to fix it. */
-function relayReason(fault: DirectFault, peerNickname: string): string {
+function relayReason(fault: HolePunchFailure, peerNickname: string): string {
   const changes = 'uses a different port for each destination; forward UDP and TCP port 6783';
   switch (fault) {
     case 'ports-here':
@@ -240,7 +241,7 @@ function relayReason(fault: DirectFault, peerNickname: string): string {
 }
 
 function nicknames(mesh: MeshStatus): ReadonlyMap<PeerName, string> {
-  return new Map(mesh.peers.map((peer) => [peer.name, printable(peer.nickname)]));
+  return new Map(mesh.peers.map((peer) => [peer.name, escapeUnprintable(peer.nickname)]));
 }
 
 function buildMacs(dataPlane: DataPlaneStatus, mesh: MeshStatus, wallMs: number): ReportMac[] {
@@ -266,7 +267,7 @@ function roundTripOf(
     Probes: probes,
     TotalProbes: link.totalProbes,
     TotalLost: link.totalLost,
-    AnsweredBy: link.answersByDatagram ? 'datagram' : 'control',
+    ReplyPath: link.answersByDatagram ? 'datagram' : 'control',
   };
 }
 
@@ -274,38 +275,38 @@ function buildExtras(input: ReportInput): ReportExtras {
   const { mesh, dataPlane } = input;
   const names = nicknames(mesh);
   return {
-    Warnings: input.health.map(printable),
+    Warnings: input.health.map(escapeUnprintable),
     Connections: mesh.connections.map((connection) => ({
       Address: connection.address,
       Overlay: connection.overlay,
-      OverlayReason: connection.overlayReason && printable(connection.overlayReason),
-      FastdpFault: fastdpFault(connection, input.kernel ?? null),
+      OverlayReason: connection.overlayReason && escapeUnprintable(connection.overlayReason),
+      FastdpFault: fastdpUnavailableReason(connection, input.kernel ?? null),
       ErrorCode: connection.lastError?.code ?? null,
       ProtocolVersion: connection.protocolVersion,
       Peer: connection.peer === null ? null : formatPeerName(connection.peer.name),
-      NickName: printable(connection.peer?.nickname ?? ''),
+      NickName: escapeUnprintable(connection.peer?.nickname ?? ''),
       RoundTrip: roundTripOf(connection, dataPlane),
     })),
-    Detours: mesh.detours.map(({ peer, fault }) => ({
+    RelayedPeers: mesh.holePunchFailures.map(({ peer, fault }) => ({
       Peer: formatPeerName(peer),
       Reason: relayReason(fault, names.get(peer) ?? formatPeerName(peer)),
     })),
     Members: null,
     Routers: [],
-    Counters: mapOf({ ...mesh.counters, ...merged(input, 'counters') }),
+    Counters: toGoMap({ ...mesh.counters, ...merged(input, 'counters') }),
     Flows: null,
     Ports: null,
     PodNetwork: null,
     Dhcp: null,
     Multicast: undefined,
-    ApiRejections: mapOf(input.apiRejections),
+    ApiRejections: toGoMap(input.apiRejections),
     DataPlane: dataPlane && reportDataPlane(dataPlane, input.offloads ?? [], names),
-    Fastdp: input.kernel == null ? null : reportKernel(input.kernel),
+    Fastdp: input.kernel == null ? null : reportKernelForwarding(input.kernel),
     Dns: null,
     Ipam: null,
     Docker: null,
     Hosts: [],
-    OwnAddress: { Address: null, IsComing: false, Fault: null },
+    OwnAddress: { Address: null, IsPending: false, Fault: null },
     Process: { Pid: input.pid },
   };
 }

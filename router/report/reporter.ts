@@ -1,17 +1,17 @@
 /** Collects the state of all features for the report, the metrics and the health probes. */
 import type { Feature } from '../../api/feature.js';
-import { METRICS_VALID_MS } from '../../api/limits.js';
+import { METRICS_CACHE_TTL_MS } from '../../api/limits.js';
 import type { Report } from '../../api/report.js';
+import { cacheResult } from '../../core/cache-result.js';
 import type { Env } from '../../core/env.js';
 import { singleFlight } from '../../core/io/single-flight.js';
-import { reused } from '../../core/reuse-result.js';
 import type { NetworkPolicies } from '../../policy/network-policy/index.js';
 import type { Workloads } from '../../workloads/index.js';
 import type { DataPlane } from '../data-plane/index.js';
 import type { Api } from '../http/index.js';
 import type { Peers } from '../peers/index.js';
 import { routerMetrics } from './metrics.js';
-import { measureProcess } from './process-figures.js';
+import { measureProcess } from './process-stats.js';
 import { Readiness } from './readiness.js';
 import { buildReport } from './report.js';
 
@@ -67,12 +67,12 @@ export class Reporter {
     this.ready = isReady;
     // Check periodically, so that warnings are logged even if no client requests a report.
     scheduler.every(REVIEW_INTERVAL_MS, 'router health', () => this.#review());
-    this.publicMetrics = reused(() => this.metrics(), METRICS_VALID_MS, clock);
+    this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
     this.health = new Readiness({
       started: isReady,
       mesh: () => peers.peering.runner.status(),
       loopAgeMs: () => dataPlane.overlay.loopAgeMs(),
-      policyFault: () => policies?.fault() ?? null,
+      policyProblem: () => policies?.fault() ?? null,
       socketFault: () => api.fault(),
       addressFault: () => workloads.ipam?.runner.status().conflict ?? null,
       probeDevice: () => dataPlane.probeDevice(),
@@ -105,8 +105,8 @@ export class Reporter {
   async #review() {
     const { dataPlane, peers } = this.#sources;
     const status = await dataPlane.status();
-    const mesh = peers.reviewMesh();
-    dataPlane.review(status, mesh);
+    const mesh = peers.checkMesh();
+    dataPlane.updateWarnings(status, mesh);
     return { status, mesh };
   }
 

@@ -4,24 +4,24 @@
  * Source: docs/reference/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
 
-import { ENDPOINT_LOOKUP, type Endpoint, findEndpoint } from '../../api/find-endpoint.js';
+import { ENDPOINT_LOOKUP, findEndpoint, type ResolvedEndpoint } from '../../api/find-endpoint.js';
 import { ApiPath, fillPath } from '../../api/http-paths.js';
 import type { Report } from '../../api/report.js';
 import type { AttachmentView } from '../../api/workloads.js';
 import { RequestError } from '../../core/errors.js';
 import { reportJson } from '../../core/exact-json.js';
-import { type HttpRequest, type HttpResponse, send } from '../../core/io/http-routes.js';
+import { type HttpRequest, type HttpResponse, sendResponse } from '../../core/io/http-routes.js';
 import {
   getRoute,
   ON_STATUS_LISTENER,
-  parameters,
+  parameterValues,
   type Route,
   sendJsonText,
   sendText,
 } from '../../core/io/route-helpers.js';
-import type { ProbeResult, Readiness } from './readiness.js';
+import type { HealthProbeResult, Readiness } from './readiness.js';
 import type { Reporter } from './reporter.js';
-import { statusPage, statusPages } from './status-pages.js';
+import { renderStatus, statusViews } from './status-views.js';
 import { runTemplate } from './template.js';
 
 export interface ReportControl
@@ -40,14 +40,14 @@ const metricsRoute = (metrics: () => Promise<string>): Route => ({
   method: 'GET',
   path: ApiPath.metrics,
   handle: async (_request, reply) =>
-    send(reply, 200, 'text/plain; version=0.0.4; charset=utf-8', await metrics()),
+    sendResponse(reply, 200, 'text/plain; version=0.0.4; charset=utf-8', await metrics()),
 });
 
 /**
  * Returns the readiness and liveness routes. The response body contains the reason for the result.
  */
 function healthRoutes({ health }: ReportControl): Route[] {
-  const respond = (reply: HttpResponse, { ok, text }: ProbeResult) =>
+  const respond = (reply: HttpResponse, { ok, text }: HealthProbeResult) =>
     sendText(reply, ok ? 200 : 503, `${text}\n`);
   return [
     {
@@ -107,8 +107,8 @@ function memoisePerReport<Text>(render: (report: Report) => Text): (report: Repo
 }
 
 const jsonOf = memoisePerReport((report) => reportJson(report, 4));
-const frontPage = memoisePerReport(statusPage);
-const pages = [...statusPages].map(([name, render]) => [name, memoisePerReport(render)] as const);
+const frontPage = memoisePerReport(renderStatus);
+const pages = [...statusViews].map(([name, render]) => [name, memoisePerReport(render)] as const);
 
 /**
  * Serves the report as JSON if the Accept header is exactly `application/json`. Otherwise a
@@ -118,7 +118,7 @@ async function report(reporter: ReportControl, request: HttpRequest, reply: Http
   if (request.headers.accept === 'application/json') {
     return sendJsonText(reply, jsonOf(await reporter.report()));
   }
-  const formats = parameters(request, 'format');
+  const formats = parameterValues(request, 'format');
   if (formats.length !== 1) {
     throw new RequestError('format-missing', 'error: must supply one format parameter');
   }
@@ -131,7 +131,7 @@ export interface EndpointSources {
   readonly podAddresses: (pod: string) => readonly string[];
 }
 
-type FindEndpoint = (name: string) => Promise<Endpoint>;
+type FindEndpoint = (name: string) => Promise<ResolvedEndpoint>;
 
 /** Returns a function that resolves the name of a host, pod or other workload, or an address. */
 export function endpointFinder(sources: EndpointSources): FindEndpoint {

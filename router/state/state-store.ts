@@ -16,9 +16,9 @@ import { dashboardState } from '../../dashboard/state.js';
 import { lanGatewayState } from '../../host/lan-gateway/state.js';
 import { hostState, validHostState } from '../../host/state.js';
 import { allowRulesState } from '../../policy/allow/state.js';
-import { addressesState, checkRange } from '../../workloads/state.js';
+import { addressesState, validateStoredRange } from '../../workloads/state.js';
 import { dataPlaneState } from '../data-plane/state.js';
-import { peersState, readablePeersState } from '../peers/state.js';
+import { peersState, sanitizePeersState } from '../peers/state.js';
 
 const stateSchema = z.object({
   ...peersState.shape,
@@ -73,9 +73,9 @@ export class StateStore implements StoredState<RouterState> {
     const stored = this.#file.load() ?? EMPTY;
     this.#state = {
       ...stored,
-      ...readablePeersState(stored, (check) => this.#isReadable(check)),
+      ...sanitizePeersState(stored, (check) => this.#isReadable(check)),
       ...validHostState(stored, (check) => this.#isReadable(check)),
-      range: this.#isReadable(() => checkRange(stored.range)) ? stored.range : null,
+      range: this.#isReadable(() => validateStoredRange(stored.range)) ? stored.range : null,
     };
     return this.#state;
   }
@@ -99,7 +99,7 @@ export class StateStore implements StoredState<RouterState> {
   /** Updates the state and schedules a write. A failed write is retried until it succeeds. */
   update(change: Partial<RouterState>): void {
     this.#state = { ...this.#state, ...change };
-    this.#save.touch();
+    this.#save.markChanged();
   }
 
   /** Writes pending changes immediately. */

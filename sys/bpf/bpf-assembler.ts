@@ -11,17 +11,17 @@ import { WeaveError } from '../../core/errors.js';
 
 export type Register = 0 | 1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9 | 10;
 /** Size of a load or store in bytes. */
-export type Width = 1 | 2 | 4 | 8;
+export type BpfAccessWidth = 1 | 2 | 4 | 8;
 /**
  * Unsigned 64-bit comparisons. `bits` is true if the operands have any set bit in common
  * (BPF_JSET).
  */
-export type Condition = '==' | '!=' | '>' | '>=' | '<' | '<=' | 'bits';
+export type BpfJumpCondition = '==' | '!=' | '>' | '>=' | '<' | '<=' | 'bits';
 
 export const INSTRUCTION_BYTES = 8;
 const STACK_POINTER: Register = 10;
 
-const CONDITIONS: Readonly<Record<Condition, number>> = {
+const CONDITIONS: Readonly<Record<BpfJumpCondition, number>> = {
   '==': 0x10,
   '>': 0x20,
   '>=': 0x30,
@@ -30,7 +30,7 @@ const CONDITIONS: Readonly<Record<Condition, number>> = {
   '<': 0xa0,
   '<=': 0xb0,
 };
-const WIDTHS: Readonly<Record<Width, number>> = { 4: 0x00, 2: 0x08, 1: 0x10, 8: 0x18 };
+const WIDTHS: Readonly<Record<BpfAccessWidth, number>> = { 4: 0x00, 2: 0x08, 1: 0x10, 8: 0x18 };
 /** Opcode components: instruction classes and memory access modes. */
 const LOAD = 0x61;
 const STORE_CONSTANT = 0x62;
@@ -115,15 +115,15 @@ export class BpfAssembler {
     return this.#put(0xdc, register, 0, 0, bits);
   }
 
-  load(width: Width, to: Register, base: Register, offset: number): this {
+  load(width: BpfAccessWidth, to: Register, base: Register, offset: number): this {
     return this.#put(LOAD | WIDTHS[width], to, base, offset, 0);
   }
 
-  store(width: Width, base: Register, offset: number, from: Register): this {
+  store(width: BpfAccessWidth, base: Register, offset: number, from: Register): this {
     return this.#put(STORE | WIDTHS[width], base, from, offset, 0);
   }
 
-  storeConstant(width: Width, base: Register, offset: number, constant: number): this {
+  storeConstant(width: BpfAccessWidth, base: Register, offset: number, constant: number): this {
     return this.#put(STORE_CONSTANT | WIDTHS[width], base, 0, offset, constant);
   }
 
@@ -160,11 +160,11 @@ export class BpfAssembler {
     return this.#put(JUMP, 0, 0, 0, 0, target);
   }
 
-  jumpIf(register: Register, condition: Condition, constant: number, target: string): this {
+  jumpIf(register: Register, condition: BpfJumpCondition, constant: number, target: string): this {
     return this.#put(JUMP | CONDITIONS[condition], register, 0, 0, constant, target);
   }
 
-  jumpIfRegister(a: Register, condition: Condition, b: Register, target: string): this {
+  jumpIfRegister(a: Register, condition: BpfJumpCondition, b: Register, target: string): this {
     return this.#put(JUMP | CONDITIONS[condition] | BY_REGISTER, a, b, 0, 0, target);
   }
 

@@ -4,12 +4,12 @@
  * Source: bpf(2), linux/bpf.h (`union bpf_attr`).
  */
 import { type SysError, WeaveError } from '../../core/errors.js';
-import { declare, Errno, errno, libc, sysError } from '../libc.js';
+import { declareCFunction, Errno, errno, libc, sysError } from '../libc.js';
 import { Memory } from '../memory.js';
 import { INSTRUCTION_BYTES } from './bpf-assembler.js';
 
 const BPF_SYSCALL: Readonly<Record<string, number>> = { x64: 321, arm64: 280 };
-export const Command = {
+export const BpfCommand = {
   createMap: 0,
   lookup: 1,
   update: 2,
@@ -48,14 +48,14 @@ const RLIMIT_MEMLOCK = 8;
  */
 const MAX_TRIES = 50;
 
-const syscall = declare<(number: number, command: number, at: number, bytes: number) => number>(
-  'intptr_t syscall(intptr_t, intptr_t, uintptr_t, uintptr_t)',
-);
-const setrlimit = declare<(resource: number, limits: number) => number>(
+const syscall = declareCFunction<
+  (number: number, command: number, at: number, bytes: number) => number
+>('intptr_t syscall(intptr_t, intptr_t, uintptr_t, uintptr_t)');
+const setrlimit = declareCFunction<(resource: number, limits: number) => number>(
   'int setrlimit(int, uintptr_t)',
 );
 
-export interface MapShape {
+export interface BpfMapSpec {
   readonly type: keyof typeof MAP_TYPES;
   readonly keyBytes: number;
   readonly valueBytes: number;
@@ -66,7 +66,7 @@ export interface MapShape {
  * The `bpf_attr` argument of a bpf(2) call. It keeps the buffers that it points to from being
  * garbage-collected.
  */
-export class Attribute {
+export class BpfAttr {
   readonly memory = new Memory(ATTRIBUTE_BYTES);
   readonly #pointedTo: Memory[] = [];
 
@@ -92,49 +92,49 @@ export class Attribute {
 export class BpfMap {
   readonly fd: number;
   readonly name: string;
-  readonly shape: MapShape;
+  readonly shape: BpfMapSpec;
   readonly #key: Memory;
   readonly #next: Memory;
   readonly #value: Memory;
   /** Preallocated `bpf_attr` arguments for lookups and updates, deletions, and key iteration. */
-  readonly #element: Attribute;
-  readonly #place: Attribute;
-  readonly #list: Attribute;
+  readonly #element: BpfAttr;
+  readonly #place: BpfAttr;
+  readonly #list: BpfAttr;
 
-  private constructor(fd: number, name: string, shape: MapShape) {
+  private constructor(fd: number, name: string, shape: BpfMapSpec) {
     this.fd = fd;
     this.name = name;
     this.shape = shape;
     this.#key = new Memory(shape.keyBytes);
     this.#next = new Memory(shape.keyBytes);
     this.#value = new Memory(shape.valueBytes);
-    this.#element = new Attribute().set(0, fd).point(8, this.#key).point(16, this.#value);
-    this.#place = new Attribute().set(0, fd).point(8, this.#key);
-    this.#list = new Attribute().set(0, fd).point(16, this.#next);
+    this.#element = new BpfAttr().set(0, fd).point(8, this.#key).point(16, this.#value);
+    this.#place = new BpfAttr().set(0, fd).point(8, this.#key);
+    this.#list = new BpfAttr().set(0, fd).point(16, this.#next);
   }
 
   /**
    * Creates a map.
    * @param name The name shown by `bpftool`: up to 15 letters, digits and underscores.
    */
-  static create(name: string, shape: MapShape): BpfMap {
+  static create(name: string, shape: BpfMapSpec): BpfMap {
     const { type, keyBytes, valueBytes, maxEntries } = shape;
     const flags = type === 'hash' ? BPF_F_NO_PREALLOC : 0;
-    const attribute = new Attribute()
+    const attribute = new BpfAttr()
       .set(0, MAP_TYPES[type], keyBytes, valueBytes, maxEntries, flags)
       .name(28, name);
-    return new BpfMap(bpf(Command.createMap, attribute, `map ${name}`), name, shape);
+    return new BpfMap(bpf(BpfCommand.createMap, attribute, `map ${name}`), name, shape);
   }
 
   /** Wraps the descriptor of an existing map, which another process may have created. */
-  static adopt(fd: number, name: string, shape: MapShape): BpfMap {
+  static adopt(fd: number, name: string, shape: BpfMapSpec): BpfMap {
     return new BpfMap(fd, name, shape);
   }
 
   /** Returns a copy of the value, or null if the key is absent. */
   get(key: Uint8Array): Uint8Array | null {
     this.#key.bytes.set(key);
-    if (tryBpf(Command.lookup, this.#element) >= 0) return this.#value.bytes.slice();
+    if (tryBpf(BpfCommand.lookup, this.#element) >= 0) return this.#value.bytes.slice();
     this.#expectAbsent('look up in');
     return null;
   }
@@ -146,12 +146,12 @@ export class BpfMap {
   values(): Uint8Array {
     const { keyBytes, valueBytes, maxEntries } = this.shape;
     const values = new Memory(maxEntries * valueBytes);
-    const attribute = new Attribute()
+    const attribute = new BpfAttr()
       .point(8, this.#next)
       .point(16, new Memory(maxEntries * keyBytes))
       .point(24, values)
       .set(32, maxEntries, this.fd);
-    const isWhole = tryBpf(Command.lookupBatch, attribute) >= 0;
+    const isWhole = tryBpf(BpfCommand.lookupBatch, attribute) >= 0;
     for (let index = 0; !isWhole && index < maxEntries; index++) {
       const value = this.get(new Uint8Array(Uint32Array.of(index).buffer));
       if (value !== null) values.bytes.set(value, index * valueBytes);
@@ -162,13 +162,13 @@ export class BpfMap {
   set(key: Uint8Array, value: Uint8Array): void {
     this.#key.bytes.set(key);
     this.#value.bytes.set(value);
-    bpf(Command.update, this.#element, `write to map ${this.name}`);
+    bpf(BpfCommand.update, this.#element, `write to map ${this.name}`);
   }
 
   /** Deletes an entry. Returns false if the key was absent. */
   delete(key: Uint8Array): boolean {
     this.#key.bytes.set(key);
-    if (tryBpf(Command.delete, this.#place) >= 0) return true;
+    if (tryBpf(BpfCommand.delete, this.#place) >= 0) return true;
     this.#expectAbsent('delete from');
     return false;
   }
@@ -181,7 +181,7 @@ export class BpfMap {
     const keys: Uint8Array[] = [];
     // A null key pointer requests the first key.
     this.#list.memory.setWord(8, 0);
-    while (keys.length < this.shape.maxEntries && tryBpf(Command.nextKey, this.#list) >= 0) {
+    while (keys.length < this.shape.maxEntries && tryBpf(BpfCommand.nextKey, this.#list) >= 0) {
       keys.push(this.#next.bytes.slice());
       this.#key.bytes.set(this.#next.bytes);
       this.#list.memory.setWord(8, this.#key.address);
@@ -223,18 +223,18 @@ export class BpfProgram {
     instructions.bytes.set(code);
     const license = new Memory(4);
     license.setText(0, 'GPL');
-    const attribute = new Attribute()
+    const attribute = new BpfAttr()
       .set(0, PROGRAM_TYPES[type], code.length / INSTRUCTION_BYTES)
       .point(8, instructions)
       .point(16, license)
       .name(48, name);
-    let fd = tryBpf(Command.loadProgram, attribute);
+    let fd = tryBpf(BpfCommand.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
     // Retry with the verifier log enabled. Logging is off at first because it is slow, and a log
     // overflow fails the load.
     const log = new Memory(LOG_BYTES);
     attribute.set(24, 1, LOG_BYTES).point(32, log);
-    fd = tryBpf(Command.loadProgram, attribute);
+    fd = tryBpf(BpfCommand.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
     const error = lastBpfError(`load program ${name}`);
     const lines = log.getText(0, LOG_BYTES).trimEnd().split('\n').slice(-LOG_LINES).join('\n');
@@ -250,12 +250,12 @@ export class BpfProgram {
     const sent = new Memory(packet.length);
     sent.bytes.set(packet);
     const changed = new Memory(packet.length + TEST_GROWTH_BYTES);
-    const attribute = new Attribute()
+    const attribute = new BpfAttr()
       .set(0, this.fd, 0, packet.length, changed.bytes.length)
       .point(16, sent)
       .point(24, changed)
       .set(32, 1);
-    bpf(Command.testRun, attribute, `test program ${this.name}`);
+    bpf(BpfCommand.testRun, attribute, `test program ${this.name}`);
     const { memory } = attribute;
     return { result: memory.getInt(4), packet: changed.bytes.slice(0, memory.getInt(12)) };
   }
@@ -270,8 +270,8 @@ export class BpfProgram {
  * @param programId A program ID from `attachedPrograms`.
  * @throws {SysError} `EPERM` or `ENOENT`.
  */
-export function mapsOfProgram(programId: number): BpfMap[] {
-  const program = openById(Command.programById, programId, 'program');
+export function openProgramMaps(programId: number): BpfMap[] {
+  const program = openById(BpfCommand.programById, programId, 'program');
   try {
     const ids = new Memory(MAX_MAPS * 4);
     const info = new Memory(INFO_BYTES);
@@ -295,7 +295,7 @@ export function programName(fd: number): string {
 }
 
 function openMap(id: number): BpfMap {
-  const fd = openById(Command.mapById, id, 'map');
+  const fd = openById(BpfCommand.mapById, id, 'map');
   const info = new Memory(INFO_BYTES);
   try {
     readInfo(fd, info);
@@ -314,15 +314,15 @@ function openMap(id: number): BpfMap {
 
 /** Opens a program or map by ID and returns its descriptor. Requires CAP_SYS_ADMIN. */
 export function openById(command: number, id: number, what: string): number {
-  return bpf(command, new Attribute().set(0, id), `open ${what} ${id}`);
+  return bpf(command, new BpfAttr().set(0, id), `open ${what} ${id}`);
 }
 
 function readInfo(fd: number, info: Memory): void {
-  bpf(Command.info, new Attribute().set(0, fd, INFO_BYTES).point(8, info), 'describe');
+  bpf(BpfCommand.info, new BpfAttr().set(0, fd, INFO_BYTES).point(8, info), 'describe');
 }
 
 /** Calls bpf(2), and throws a SysError if it fails. */
-export function bpf(command: number, attribute: Attribute, what: string): number {
+export function bpf(command: number, attribute: BpfAttr, what: string): number {
   const result = tryBpf(command, attribute);
   if (result < 0) throw lastBpfError(what);
   return result;
@@ -342,7 +342,7 @@ let limitRaised = false;
 /**
  * Calls bpf(2), retrying if it is interrupted. Returns −1 on failure, with the cause in `errno()`.
  */
-export function tryBpf(command: number, attribute: Attribute): number {
+export function tryBpf(command: number, attribute: BpfAttr): number {
   const number = BPF_SYSCALL[process.arch];
   if (number === undefined) {
     throw new WeaveError('bpf-architecture', `eBPF is not supported on ${process.arch}`);

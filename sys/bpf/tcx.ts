@@ -6,7 +6,7 @@
  */
 import { Errno, errno, libc } from '../libc.js';
 import { Memory } from '../memory.js';
-import { Attribute, bpf, Command, openById, programName, tryBpf } from './bpf.js';
+import { BpfAttr, BpfCommand, bpf, openById, programName, tryBpf } from './bpf.js';
 
 /** The attach types `BPF_TCX_INGRESS` and `BPF_TCX_EGRESS`. */
 const ATTACH_TYPES = { in: 46, out: 47 } as const;
@@ -25,17 +25,21 @@ export function attachTcx(
   program: { readonly fd: number; readonly name: string },
 ): boolean {
   if (!isPermitted()) return false;
-  const attribute = new Attribute().set(0, device, program.fd, ATTACH_TYPES[direction]);
+  const attribute = new BpfAttr().set(0, device, program.fd, ATTACH_TYPES[direction]);
   const before = tcxPrograms(device, direction).find(({ name }) => name === program.name);
   if (before === undefined) {
-    if (tryBpf(Command.attach, attribute) >= 0) return true;
+    if (tryBpf(BpfCommand.attach, attribute) >= 0) return true;
     if (errno() === Errno.EINVAL) return false;
-    bpf(Command.attach, attribute, `attach program ${program.name}`);
+    bpf(BpfCommand.attach, attribute, `attach program ${program.name}`);
     return true;
   }
-  const old = openById(Command.programById, before.id, 'program');
+  const old = openById(BpfCommand.programById, before.id, 'program');
   try {
-    bpf(Command.attach, attribute.set(12, BPF_F_REPLACE, old), `replace program ${program.name}`);
+    bpf(
+      BpfCommand.attach,
+      attribute.set(12, BPF_F_REPLACE, old),
+      `replace program ${program.name}`,
+    );
     return true;
   } finally {
     libc.close(old);
@@ -46,10 +50,10 @@ export function attachTcx(
 export function detachTcx(device: number, direction: Direction, name: string): void {
   for (const program of tcxPrograms(device, direction)) {
     if (program.name !== name) continue;
-    const fd = openById(Command.programById, program.id, 'program');
+    const fd = openById(BpfCommand.programById, program.id, 'program');
     try {
-      const attribute = new Attribute().set(0, device, fd, ATTACH_TYPES[direction]);
-      bpf(Command.detach, attribute, `detach program ${name}`);
+      const attribute = new BpfAttr().set(0, device, fd, ATTACH_TYPES[direction]);
+      bpf(BpfCommand.detach, attribute, `detach program ${name}`);
     } finally {
       libc.close(fd);
     }
@@ -62,16 +66,16 @@ export function tcxPrograms(
   direction: Direction,
 ): { readonly id: number; readonly name: string }[] {
   const ids = new Memory(MAX_PROGRAMS * 4);
-  const attribute = new Attribute()
+  const attribute = new BpfAttr()
     .set(0, device, ATTACH_TYPES[direction])
     .point(16, ids)
     .set(24, MAX_PROGRAMS);
   // The query fails on kernels without TCX.
-  if (tryBpf(Command.query, attribute) < 0) return [];
+  if (tryBpf(BpfCommand.query, attribute) < 0) return [];
   const found = [];
   for (let i = 0; i < attribute.memory.getInt(24); i++) {
     const id = ids.getInt(i * 4);
-    const fd = tryBpf(Command.programById, new Attribute().set(0, id));
+    const fd = tryBpf(BpfCommand.programById, new BpfAttr().set(0, id));
     // Skip programs that this process may not open, or that have just been unloaded.
     if (fd < 0) continue;
     found.push({ id, name: programName(fd) });
@@ -85,6 +89,6 @@ export function tcxPrograms(
  * EPERM.
  */
 function isPermitted(): boolean {
-  tryBpf(Command.programById, new Attribute());
+  tryBpf(BpfCommand.programById, new BpfAttr());
   return errno() === Errno.ENOENT;
 }

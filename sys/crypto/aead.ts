@@ -8,7 +8,7 @@ import {
   type AeadFactory,
   type AeadOpener,
   type AeadSealer,
-  MAX_GROUP,
+  MAX_BATCH_DATAGRAMS,
 } from '../../core/crypto/datagram-ciphers.js';
 import { AddressCache } from '../memory.js';
 
@@ -19,7 +19,7 @@ export const CONTEXT_BYTES = 11;
 export const TAG_BYTES = 16;
 /** Size of the associated data: the context plus a 16-bit length. */
 export const AAD_BYTES = CONTEXT_BYTES + 2;
-export const OVERHEAD = COUNTER_BYTES + TAG_BYTES;
+export const AEAD_OVERHEAD_BYTES = COUNTER_BYTES + TAG_BYTES;
 /** Maximum datagram size including overhead, which must fit in a 16-bit length field. */
 const MAX_BYTES = 0xffff;
 /**
@@ -30,7 +30,7 @@ const MAX_COUNT = 0x1_0000_0000;
 const FAILED = 'failed to encrypt datagram';
 
 /** A key held by a crypto backend, for either sealing or opening. */
-export interface LibraryKey {
+export interface AeadBackendKey {
   /**
    * Seals or opens a batch in place, using the counter at the start of each datagram.
    * @param bytes The length of every datagram except the last.
@@ -49,15 +49,15 @@ export interface LibraryKey {
   destroy(): void;
 }
 
-export type MakeKey = (
+export type AeadKeyFactory = (
   isSealing: boolean,
   key: Uint8Array,
   salt: Uint8Array,
   context: Uint8Array,
-) => LibraryKey;
+) => AeadBackendKey;
 
-export function aeadOver(library: string, makeKey: MakeKey): AeadFactory {
-  const make = (isSealing: boolean, [key, salt, context]: Secrets): LibraryKey => {
+export function createAeadFactory(library: string, makeKey: AeadKeyFactory): AeadFactory {
+  const make = (isSealing: boolean, [key, salt, context]: Secrets): AeadBackendKey => {
     const isRight =
       key.length === KEY_BYTES && salt.length === SALT_BYTES && context.length === CONTEXT_BYTES;
     if (!isRight) throw new RangeError('the key, salt or context has the wrong length');
@@ -87,28 +87,29 @@ function checkBatch(
   const end = offset + (count - 1) * stride;
   const isInside =
     Math.min(offset, end) >= 0 && Math.max(offset + bytes, end + lastBytes) <= buffer.length;
-  const isRight = Math.min(bytes, lastBytes) >= OVERHEAD && Math.max(bytes, lastBytes) <= MAX_BYTES;
-  if (!isInside || !isRight || count < 1 || count > MAX_GROUP) {
+  const isRight =
+    Math.min(bytes, lastBytes) >= AEAD_OVERHEAD_BYTES && Math.max(bytes, lastBytes) <= MAX_BYTES;
+  if (!isInside || !isRight || count < 1 || count > MAX_BATCH_DATAGRAMS) {
     throw new RangeError('a length or offset is out of range');
   }
 }
 
 class Sealer implements AeadSealer {
-  #key: LibraryKey | null;
+  #key: AeadBackendKey | null;
   /** The nonce counter for the next datagram. */
   #counter = 0;
-  readonly #results = new Uint8Array(MAX_GROUP);
+  readonly #results = new Uint8Array(MAX_BATCH_DATAGRAMS);
   readonly #buffers = new AddressCache();
 
-  constructor(key: LibraryKey) {
+  constructor(key: AeadBackendKey) {
     this.#key = key;
   }
 
   seal(buffer: Uint8Array, offset: number, plaintextBytes: number): void {
-    this.sealGroup(buffer, offset, 1, 0, plaintextBytes, plaintextBytes);
+    this.sealBatch(buffer, offset, 1, 0, plaintextBytes, plaintextBytes);
   }
 
-  sealGroup(
+  sealBatch(
     buffer: Uint8Array,
     offset: number,
     count: number,
@@ -116,8 +117,8 @@ class Sealer implements AeadSealer {
     plaintextBytes: number,
     lastPlaintextBytes: number,
   ): void {
-    const bytes = plaintextBytes + OVERHEAD;
-    const lastBytes = lastPlaintextBytes + OVERHEAD;
+    const bytes = plaintextBytes + AEAD_OVERHEAD_BYTES;
+    const lastBytes = lastPlaintextBytes + AEAD_OVERHEAD_BYTES;
     checkBatch(buffer, offset, count, stride, bytes, lastBytes);
     const key = this.#key;
     if (key === null || this.#counter + count > MAX_COUNT) throw new Error(FAILED);
@@ -138,20 +139,20 @@ class Sealer implements AeadSealer {
 }
 
 class Opener implements AeadOpener {
-  #key: LibraryKey | null;
+  #key: AeadBackendKey | null;
   readonly #result = new Uint8Array(1);
 
-  constructor(key: LibraryKey) {
+  constructor(key: AeadBackendKey) {
     this.#key = key;
   }
 
   open(buffer: Uint8Array, offset: number, bytes: number): boolean {
-    if (bytes < OVERHEAD) return false;
-    this.openGroup(buffer, offset, 1, 0, bytes, bytes, this.#result);
+    if (bytes < AEAD_OVERHEAD_BYTES) return false;
+    this.openBatch(buffer, offset, 1, 0, bytes, bytes, this.#result);
     return this.#result[0] === 1;
   }
 
-  openGroup(
+  openBatch(
     buffer: Uint8Array,
     offset: number,
     count: number,
@@ -172,7 +173,7 @@ class Opener implements AeadOpener {
 }
 
 /** Writes the plaintext length (u16be) into the associated data, after the context. */
-export function setTextLength(aad: Uint8Array, offset: number, textBytes: number): void {
+export function setAadLength(aad: Uint8Array, offset: number, textBytes: number): void {
   aad[offset + CONTEXT_BYTES] = textBytes >>> 8;
   aad[offset + CONTEXT_BYTES + 1] = textBytes;
 }

@@ -10,18 +10,18 @@
  */
 
 import { readFileSync } from 'node:fs';
-import { type AeadFactory, MAX_GROUP } from '../../core/crypto/datagram-ciphers.js';
+import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
 import { packageFile } from '../../core/io/package-file.js';
 import { AddressCache, Memory } from '../memory.js';
 import {
   AAD_BYTES,
-  aeadOver,
+  AEAD_OVERHEAD_BYTES,
+  type AeadBackendKey,
   COUNTER_BYTES,
+  createAeadFactory,
   KEY_BYTES,
-  type LibraryKey,
-  OVERHEAD,
   SALT_BYTES,
-  setTextLength,
+  setAadLength,
   TAG_BYTES,
 } from './aead.js';
 import { CallList, findFunction } from './call-list.js';
@@ -41,12 +41,12 @@ export function aegisAead(makeCalls = () => new CallList()): AeadFactory | null 
     const sharedFor = (name: string): Shared => ({
       calls: makeCalls(),
       cipher: findFunction(name, library),
-      nonces: Memory.low(MAX_GROUP * NONCE_BYTES),
+      nonces: Memory.low(MAX_BATCH_DATAGRAMS * NONCE_BYTES),
       buffers: new AddressCache(),
     });
     const sealing = sharedFor('aegis256_encrypt_detached');
     const opening = sharedFor('aegis256_decrypt_detached');
-    return aeadOver(
+    return createAeadFactory(
       'libaegis',
       (isSealing, ...given) => new AegisKey(isSealing ? sealing : opening, isSealing, ...given),
     );
@@ -66,7 +66,7 @@ interface Shared {
   readonly buffers: AddressCache;
 }
 
-class AegisKey implements LibraryKey {
+class AegisKey implements AeadBackendKey {
   readonly #shared: Shared;
   readonly #isSealing: boolean;
   readonly #key = new Memory(KEY_BYTES);
@@ -90,7 +90,7 @@ class AegisKey implements LibraryKey {
     this.#key.bytes.set(key);
     this.#salt = salt.slice();
     for (const at of [0, AAD_SPACE]) this.#aads.bytes.set(context, at);
-    this.#purpose = shared.calls.newPurpose();
+    this.#purpose = shared.calls.newOwner();
   }
 
   run(
@@ -103,8 +103,8 @@ class AegisKey implements LibraryKey {
     results: Uint8Array,
   ): void {
     const { buffers, calls, nonces } = this.#shared;
-    setTextLength(this.#aads.bytes, 0, bytes - OVERHEAD);
-    setTextLength(this.#aads.bytes, AAD_SPACE, lastBytes - OVERHEAD);
+    setAadLength(this.#aads.bytes, 0, bytes - AEAD_OVERHEAD_BYTES);
+    setAadLength(this.#aads.bytes, AAD_SPACE, lastBytes - AEAD_OVERHEAD_BYTES);
     const view = buffers.viewOf(buffer);
     const address = buffers.of(buffer);
     // The encrypt function takes the tag before the input, and the decrypt function takes it after.
@@ -116,9 +116,9 @@ class AegisKey implements LibraryKey {
       const counterAt = i * NONCE_BYTES + SALT_BYTES;
       nonces.view.setInt32(counterAt, view.getInt32(at));
       nonces.view.setInt32(counterAt + 4, view.getInt32(at + 4));
-      if (calls.dedicate(i, this.#purpose)) this.#setConstants(i);
+      if (calls.claim(i, this.#purpose)) this.#setConstants(i);
       const text = address + at + COUNTER_BYTES;
-      const textBytes = (isLast ? lastBytes : bytes) - OVERHEAD;
+      const textBytes = (isLast ? lastBytes : bytes) - AEAD_OVERHEAD_BYTES;
       calls.set(i, 1, text);
       calls.set(i, tagAt, text + textBytes);
       calls.set(i, textAt, text);

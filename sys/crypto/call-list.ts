@@ -8,7 +8,7 @@
  *   entry, 12 words of 8 bytes: 0 function · 1 to 10 arguments · 11 result
  */
 import koffi from 'koffi';
-import { declare } from '../libc.js';
+import { declareCFunction } from '../libc.js';
 import { Memory, mmap } from '../memory.js';
 
 const ENTRY_WORDS = 12;
@@ -53,15 +53,17 @@ const RUN_ARM64 = Uint32Array.of(
 const RUN = process.arch === 'x64' ? RUN_X64 : new Uint8Array(RUN_ARM64.buffer);
 
 const libdl = {
-  open: declare<(name: string, flags: number) => number>('uintptr_t dlopen(const char*, int)'),
-  symbol: declare<(library: number, name: string) => number>(
+  open: declareCFunction<(name: string, flags: number) => number>(
+    'uintptr_t dlopen(const char*, int)',
+  ),
+  symbol: declareCFunction<(library: number, name: string) => number>(
     'uintptr_t dlsym(uintptr_t, const char*)',
   ),
 };
-const copyTo = declare<(to: number, from: Uint8Array, bytes: number) => number>(
+const copyTo = declareCFunction<(to: number, from: Uint8Array, bytes: number) => number>(
   'uintptr_t memcpy(uintptr_t, const uint8_t*, size_t)',
 );
-const mprotect = declare<(address: number, bytes: number, protection: number) => number>(
+const mprotect = declareCFunction<(address: number, bytes: number, protection: number) => number>(
   'int mprotect(uintptr_t, size_t, int)',
 );
 
@@ -118,7 +120,7 @@ export class CallList {
   /**
    * Allocates an owner ID for `claim`. An owner is a caller whose arguments are mostly constant.
    */
-  newPurpose(): number {
+  newOwner(): number {
     this.#ownerCount += 1;
     return this.#ownerCount;
   }
@@ -127,7 +129,7 @@ export class CallList {
    * Assigns a call slot to an owner. Returns true if the owner changed, so that the constant
    * arguments must be written again.
    */
-  dedicate(call: number, owner: number): boolean {
+  claim(call: number, owner: number): boolean {
     if (this.#owners[call] === owner) return false;
     this.#owners[call] = owner;
     return true;

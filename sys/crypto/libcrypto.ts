@@ -12,13 +12,13 @@ import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import { AddressCache, Memory } from '../memory.js';
 import {
   AAD_BYTES,
-  aeadOver,
+  AEAD_OVERHEAD_BYTES,
+  type AeadBackendKey,
   COUNTER_BYTES,
+  createAeadFactory,
   KEY_BYTES,
-  type LibraryKey,
-  OVERHEAD,
   SALT_BYTES,
-  setTextLength,
+  setAadLength,
 } from './aead.js';
 import { CallList, findFunction } from './call-list.js';
 
@@ -68,13 +68,13 @@ function declareEvp(calls: CallList): Evp {
 }
 
 /** Loads the OpenSSL backend. Returns null if this process does not export OpenSSL's functions. */
-export function processAead(makeCalls = () => new CallList()): AeadFactory | null {
+export function opensslAead(makeCalls = () => new CallList()): AeadFactory | null {
   try {
     // Use a separate call list per direction, so that alternating between sealing and opening does
     // not reset the constant arguments.
     const sealing = declareEvp(makeCalls());
     const opening = { ...sealing, calls: makeCalls(), buffers: new AddressCache() };
-    return aeadOver(
+    return createAeadFactory(
       `OpenSSL ${process.versions.openssl}`,
       (isSealing, ...given) => new EvpKey(isSealing ? sealing : opening, isSealing, ...given),
     );
@@ -108,7 +108,7 @@ function aadParameters(context: Uint8Array): Memory {
   return memory;
 }
 
-class EvpKey implements LibraryKey {
+class EvpKey implements AeadBackendKey {
   readonly #evp: Evp;
   /** OpenSSL's EVP_CIPHER_CTX. */
   readonly #context: Address;
@@ -128,7 +128,7 @@ class EvpKey implements LibraryKey {
     this.#evp = evp;
     this.#aad = aadParameters(context);
     this.#lastAad = aadParameters(context);
-    this.#purpose = evp.calls.newPurpose();
+    this.#purpose = evp.calls.newOwner();
     this.#isSealing = isSealing;
     const secret = new Memory(KEY_BYTES + SALT_BYTES + COUNTER_BYTES);
     secret.bytes.set(key);
@@ -163,7 +163,7 @@ class EvpKey implements LibraryKey {
       const at = start + i * stride;
       const first = 2 * i;
       const second = first + 1;
-      if (calls.dedicate(first, this.#purpose)) this.#setConstants(first, second);
+      if (calls.claim(first, this.#purpose)) this.#setConstants(first, second);
       calls.set(first, 2, (isLast ? this.#lastAad : this.#aad).address + PARAMETERS_OFFSET);
       calls.set(second, 2, at);
       calls.set(second, 3, at);
@@ -189,7 +189,11 @@ class EvpKey implements LibraryKey {
    * when decrypting.
    */
   #setLength(aad: Memory, bytes: number): void {
-    setTextLength(aad.bytes, 0, this.#isSealing ? bytes - OVERHEAD + COUNTER_BYTES : bytes);
+    setAadLength(
+      aad.bytes,
+      0,
+      this.#isSealing ? bytes - AEAD_OVERHEAD_BYTES + COUNTER_BYTES : bytes,
+    );
   }
 
   /** Frees the OpenSSL context, which wipes the key. */

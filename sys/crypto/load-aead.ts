@@ -3,9 +3,9 @@
  * a self-test before they are used.
  */
 import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
-import { CONTEXT_BYTES, COUNTER_BYTES, KEY_BYTES, OVERHEAD, TAG_BYTES } from './aead.js';
+import { AEAD_OVERHEAD_BYTES, CONTEXT_BYTES, COUNTER_BYTES, KEY_BYTES, TAG_BYTES } from './aead.js';
 import { aegisAead } from './aegis.js';
-import { processAead } from './libcrypto.js';
+import { opensslAead } from './libcrypto.js';
 import { portableAead } from './node-crypto.js';
 
 const SECRETS = [
@@ -27,7 +27,7 @@ const AEGIS = [
  * Returns the OpenSSL backend if it passes the self-test, or the node:crypto fallback otherwise.
  */
 export function loadAead(): AeadFactory {
-  const [aead, portable] = [processAead(), portableAead()];
+  const [aead, portable] = [opensslAead(), portableAead()];
   return aead !== null && passesSelfTest(aead, () => sealTestVectors(portable)) ? aead : portable;
 }
 
@@ -61,7 +61,7 @@ function passesSelfTest(aead: AeadFactory, expected: () => readonly string[]): b
 function sealTestVectors(aead: AeadFactory): readonly string[] {
   const sealer = aead.makeSealer(...SECRETS);
   const sealed = TEXT_BYTES.map((bytes) => {
-    const datagram = Buffer.alloc(bytes + OVERHEAD, 6);
+    const datagram = Buffer.alloc(bytes + AEAD_OVERHEAD_BYTES, 6);
     sealer.seal(datagram, 0, bytes);
     return datagram.toString('hex');
   });

@@ -6,20 +6,20 @@ import { createCipheriv, createDecipheriv } from 'node:crypto';
 import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
 import {
   AAD_BYTES,
-  aeadOver,
+  AEAD_OVERHEAD_BYTES,
+  type AeadBackendKey,
   COUNTER_BYTES,
-  type LibraryKey,
-  OVERHEAD,
+  createAeadFactory,
   SALT_BYTES,
-  setTextLength,
+  setAadLength,
   TAG_BYTES,
 } from './aead.js';
 
 export function portableAead(): AeadFactory {
-  return aeadOver('node:crypto', (...given) => new PortableKey(...given));
+  return createAeadFactory('node:crypto', (...given) => new PortableKey(...given));
 }
 
-class PortableKey implements LibraryKey {
+class PortableKey implements AeadBackendKey {
   readonly #isSealing: boolean;
   readonly #key: Uint8Array;
   readonly #nonce = new Uint8Array(SALT_BYTES + COUNTER_BYTES);
@@ -45,7 +45,7 @@ class PortableKey implements LibraryKey {
       const at = offset + i * stride;
       const datagram = buffer.subarray(at, at + (i === count - 1 ? lastBytes : bytes));
       this.#nonce.set(datagram.subarray(0, COUNTER_BYTES), SALT_BYTES);
-      setTextLength(this.#aad, 0, datagram.length - OVERHEAD);
+      setAadLength(this.#aad, 0, datagram.length - AEAD_OVERHEAD_BYTES);
       const text = datagram.subarray(COUNTER_BYTES, datagram.length - TAG_BYTES);
       const tag = datagram.subarray(datagram.length - TAG_BYTES);
       results[i] = (this.#isSealing ? this.#seal(text, tag) : this.#open(text, tag)) ? 1 : 0;

@@ -6,10 +6,10 @@
 import type { Ip } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../core/ipv4.js';
 import type { Mac } from '../../core/mac.js';
-import { check, Errno, errno, libc } from '../libc.js';
+import { checkSyscall, Errno, errno, libc } from '../libc.js';
 import { Memory } from '../memory.js';
 import { SO_ATTACH_FILTER } from '../socket.js';
-import { attachSocketFilter, Bpf, type Instruction } from '../udp/socket-filter.js';
+import { attachSocketFilter, Bpf, type ClassicBpfInstruction } from '../udp/socket-filter.js';
 import { ARP_FRAME_BYTES, ETH_P_ARP, interfaceMac, writeArpRequest } from './arp.js';
 import { openPacketSocket } from './packet-socket.js';
 
@@ -18,7 +18,7 @@ const REPLY = 2;
 /**
  * A socket filter that accepts only ARP replies addressed to 0.0.0.0, which are replies to probes.
  */
-const PROBE_REPLY_FILTER: readonly Instruction[] = [
+const PROBE_REPLY_FILTER: readonly ClassicBpfInstruction[] = [
   [Bpf.loadHalf, 0, 0, 20],
   [Bpf.jumpIfEqual, 0, 3, REPLY],
   [Bpf.loadWord, 0, 0, 38],
@@ -27,7 +27,7 @@ const PROBE_REPLY_FILTER: readonly Instruction[] = [
   [Bpf.returnConstant, 0, 0, 0],
 ];
 
-export interface ArpAnswer {
+export interface ArpReply {
   readonly address: Ip;
   readonly mac: Mac;
 }
@@ -56,23 +56,23 @@ export class ArpProbeSocket {
    * Sends an ARP probe for an address.
    * @throws {SysError} `ENETDOWN` or `ENXIO` if the interface is down or has been deleted.
    */
-  ask(address: Ip): void {
+  probe(address: Ip): void {
     writeArpRequest(this.#frame.view, 0, this.#mac, 0, toIpv4(address));
     const sent = libc.write(this.#fd, this.#frame.address, ARP_FRAME_BYTES);
-    check(sent, 'write', 'ARP probe');
+    checkSyscall(sent, 'write', 'ARP probe');
   }
 
   /**
    * Returns the replies received since the last call.
    * @throws {SysError} `ENETDOWN`, once, after the interface goes down.
    */
-  receive(): ArpAnswer[] {
-    const answers: ArpAnswer[] = [];
+  receive(): ArpReply[] {
+    const answers: ArpReply[] = [];
     const { address, view } = this.#frame;
     for (;;) {
       const bytes = libc.read(this.#fd, address, ARP_FRAME_BYTES);
       if (bytes < 0 && errno() === Errno.EAGAIN) return answers;
-      check(bytes, 'read', 'ARP probe replies');
+      checkSyscall(bytes, 'read', 'ARP probe replies');
       if (bytes < ARP_FRAME_BYTES) continue;
       const mac = (view.getUint16(22) * 0x1_0000_0000 + view.getUint32(24)) as Mac;
       answers.push({ address: formatIpv4(view.getUint32(28) as Ipv4), mac });

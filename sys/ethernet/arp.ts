@@ -4,7 +4,7 @@
  * Source: packet(7), RFC 5227 section 3.
  */
 import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
-import { ask, makeRequest } from './link.js';
+import { createIfreq, interfaceIoctl } from './link.js';
 import { sendFrame } from './packet-socket.js';
 
 const SIOCGIFHWADDR = 0x8927;
@@ -58,8 +58,8 @@ export function sendGratuitousArp(interfaceName: string, ip: number): void {
 }
 
 export function interfaceMac(interfaceName: string): Mac {
-  const request = makeRequest(interfaceName.slice(0, INTERFACE_NAME_LIMIT));
-  ask(SIOCGIFHWADDR, request, `MAC address of ${interfaceName}`);
+  const request = createIfreq(interfaceName.slice(0, INTERFACE_NAME_LIMIT));
+  interfaceIoctl(SIOCGIFHWADDR, request, `MAC address of ${interfaceName}`);
   // The MAC address follows the 16-byte interface name and the 2-byte address family.
   return (request.view.getUint16(18) * 0x1_0000_0000 + request.view.getUint32(20)) as Mac;
 }

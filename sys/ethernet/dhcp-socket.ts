@@ -2,10 +2,10 @@
  * Captures DHCP frames on an interface with a packet socket. This leaves UDP port 67 free for other
  * servers and bypasses the firewall. Source: packet(7).
  */
-import { check, Errno, errno, libc } from '../libc.js';
+import { checkSyscall, Errno, errno, libc } from '../libc.js';
 import { Memory } from '../memory.js';
 import { SO_ATTACH_FILTER } from '../socket.js';
-import { attachSocketFilter, Bpf, type Instruction } from '../udp/socket-filter.js';
+import { attachSocketFilter, Bpf, type ClassicBpfInstruction } from '../udp/socket-filter.js';
 import { openPacketSocket } from './packet-socket.js';
 
 const ETH_P_IPV4 = 0x0800;
@@ -14,7 +14,7 @@ const MAX_BYTES = 1514;
 const MAX_FRAMES = 256;
 
 /** A socket filter that accepts UDP to port 67 or 68 in IPv4 packets without IP options. */
-const DHCP_ONLY: readonly Instruction[] = [
+const DHCP_ONLY: readonly ClassicBpfInstruction[] = [
   [Bpf.loadByte, 0, 0, 14],
   [Bpf.jumpIfEqual, 0, 5, 0x45],
   [Bpf.loadByte, 0, 0, 23],
@@ -50,7 +50,7 @@ export class DhcpSocket {
     while (frames.length < MAX_FRAMES) {
       const length = libc.read(this.#fd, address, MAX_BYTES);
       if (length < 0 && errno() === Errno.EAGAIN) break;
-      check(length, 'read', 'DHCP');
+      checkSyscall(length, 'read', 'DHCP');
       frames.push(bytes.slice(0, length));
     }
     return frames;

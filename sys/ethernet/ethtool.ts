@@ -4,7 +4,7 @@
  */
 
 import { Memory } from '../memory.js';
-import { ask, makeRequest } from './link.js';
+import { createIfreq, interfaceIoctl } from './link.js';
 
 const SIOCETHTOOL = 0x8946;
 const GET_DRIVER = 0x3;
@@ -21,18 +21,18 @@ const DRIVER_BYTES = 32;
  * Returns the name of an interface's driver, such as `vmxnet3`.
  * @throws {SysError} `EOPNOTSUPP` if the interface does not report a driver.
  */
-export function driverOf(name: string): string {
+export function getDriverName(name: string): string {
   const { bytes } = command(name, GET_DRIVER, 0);
   const text = Buffer.from(bytes.subarray(DRIVER_AT, DRIVER_AT + DRIVER_BYTES)).toString('latin1');
   return text.split('\0', 1)[0] as string;
 }
 
 /** Returns whether transmit checksum offload is enabled on an interface. */
-export const completesChecksums = (name: string): boolean =>
+export const hasTxChecksumOffload = (name: string): boolean =>
   command(name, GET_TRANSMIT_CHECKSUMS, 0).getInt(4) !== 0;
 
 /** Enables or disables transmit checksum offload, like `ethtool -K NAME tx on|off`. */
-export function setCompletesChecksums(name: string, isEnabled: boolean): void {
+export function setTxChecksumOffload(name: string, isEnabled: boolean): void {
   command(name, SET_TRANSMIT_CHECKSUMS, isEnabled ? 1 : 0);
 }
 
@@ -40,8 +40,8 @@ function command(name: string, number: number, value: number): Memory {
   const argument = new Memory(COMMAND_BYTES);
   argument.setInt(0, number);
   argument.setInt(4, value);
-  const request = makeRequest(name);
+  const request = createIfreq(name);
   request.setWord(COMMAND_AT, argument.address);
-  ask(SIOCETHTOOL, request, `ethtool on ${name}`);
+  interfaceIoctl(SIOCETHTOOL, request, `ethtool on ${name}`);
   return argument;
 }

@@ -6,7 +6,7 @@ import { ipFromBytes } from '../../core/ip.js';
 import { SocketAddress } from '../../core/socket-address.js';
 import { BpfProgram } from '../bpf/bpf.js';
 import { BpfAssembler } from '../bpf/bpf-assembler.js';
-import { check, Errno, errno, libc, sysError } from '../libc.js';
+import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
 import { Memory } from '../memory.js';
 import { AF_INET, AF_INET6, SOCK_CLOEXEC, SOCK_RAW } from '../socket.js';
 
@@ -21,7 +21,7 @@ const SOCKADDR_IN6_BYTES = 28;
  * bpf-helpers(7), bpf_clone_redirect.
  * @throws {SysError} If the interface does not exist or eBPF programs cannot be loaded.
  */
-export function receiveFrame(interfaceName: string, frame: Uint8Array): void {
+export function injectIngressFrame(interfaceName: string, frame: Uint8Array): void {
   const index = libc.ifNameToIndex(interfaceName);
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
   const code = new BpfAssembler()
@@ -42,7 +42,7 @@ export function sendPacket(packet: Uint8Array): boolean {
   const type = SOCK_RAW | SOCK_CLOEXEC;
   const isIpv6 = (packet[0] as number) >> 4 === 6;
   const domain = isIpv6 ? AF_INET6 : AF_INET;
-  const fd = check(libc.socket(domain, type, IPPROTO_RAW), 'socket', 'raw');
+  const fd = checkSyscall(libc.socket(domain, type, IPPROTO_RAW), 'socket', 'raw');
   try {
     const data = new Memory(packet.length);
     data.bytes.set(packet);
@@ -55,7 +55,7 @@ export function sendPacket(packet: Uint8Array): boolean {
     );
     const sent = libc.sendto(fd, data.address, packet.length, 0, to.address, bytes);
     if (sent < 0 && errno() === Errno.EPERM) return false;
-    check(sent, 'sendto', 'raw');
+    checkSyscall(sent, 'sendto', 'raw');
     return true;
   } finally {
     libc.close(fd);

@@ -2,7 +2,7 @@
  * Network interface ioctls. The data plane's self-test uses them to create a bridge, add ports and
  * bring interfaces up. Source: netdevice(7), linux/sockios.h.
  */
-import { check, libc } from '../libc.js';
+import { checkSyscall, libc } from '../libc.js';
 import { Memory } from '../memory.js';
 import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket.js';
 
@@ -16,26 +16,26 @@ const IFREQ_BYTES = 40;
 
 /** Brings an interface up. */
 export function setLinkUp(name: string): void {
-  const request = makeRequest(name);
-  ask(SIOCGIFFLAGS, request, `flags of ${name}`);
+  const request = createIfreq(name);
+  interfaceIoctl(SIOCGIFFLAGS, request, `flags of ${name}`);
   request.setShort(16, request.getShort(16) | IFF_UP);
-  ask(SIOCSIFFLAGS, request, `set ${name} up`);
+  interfaceIoctl(SIOCSIFFLAGS, request, `set ${name} up`);
 }
 
 /** Creates a Linux bridge. */
 export function addBridge(name: string): void {
-  ask(SIOCBRADDBR, makeRequest(name), `add bridge ${name}`);
+  interfaceIoctl(SIOCBRADDBR, createIfreq(name), `add bridge ${name}`);
 }
 
 /** Adds an interface to a bridge. */
 export function addBridgePort(bridge: string, port: string): void {
-  const request = makeRequest(bridge);
-  request.setInt(16, check(libc.ifNameToIndex(port) || -1, 'if_nametoindex', port));
-  ask(SIOCBRADDIF, request, `add ${port} to ${bridge}`);
+  const request = createIfreq(bridge);
+  request.setInt(16, checkSyscall(libc.ifNameToIndex(port) || -1, 'if_nametoindex', port));
+  interfaceIoctl(SIOCBRADDIF, request, `add ${port} to ${bridge}`);
 }
 
 /** Allocates a `struct ifreq` for the named interface. */
-export function makeRequest(name: string): Memory {
+export function createIfreq(name: string): Memory {
   const request = new Memory(IFREQ_BYTES);
   request.setText(0, name);
   return request;
@@ -45,10 +45,10 @@ export function makeRequest(name: string): Memory {
  * Runs an interface ioctl on a temporary socket.
  * @param operation Describes the operation in the SysError that is thrown on failure.
  */
-export function ask(request: number, argument: Memory, operation: string): void {
-  const fd = check(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
+export function interfaceIoctl(request: number, argument: Memory, operation: string): void {
+  const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
   try {
-    check(libc.ioctl(fd, request, argument.address), 'ioctl', operation);
+    checkSyscall(libc.ioctl(fd, request, argument.address), 'ioctl', operation);
   } finally {
     libc.close(fd);
   }

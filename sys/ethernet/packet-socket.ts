@@ -1,5 +1,5 @@
 /** Sends and captures raw Ethernet frames with AF_PACKET sockets. Source: packet(7). */
-import { check, libc, sysError } from '../libc.js';
+import { checkSyscall, libc, sysError } from '../libc.js';
 import { Memory } from '../memory.js';
 import { AF_PACKET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../socket.js';
 
@@ -13,7 +13,11 @@ const MAC_BYTES = 6;
 export function sendFrame(interfaceName: string, frame: Uint8Array): void {
   const index = libc.ifNameToIndex(interfaceName);
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
-  const fd = check(libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, 0), 'socket', 'AF_PACKET');
+  const fd = checkSyscall(
+    libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, 0),
+    'socket',
+    'AF_PACKET',
+  );
   try {
     const memory = new Memory(frame.length);
     memory.bytes.set(frame);
@@ -25,7 +29,7 @@ export function sendFrame(interfaceName: string, frame: Uint8Array): void {
     to.bytes[11] = MAC_BYTES;
     to.bytes.set(frame.subarray(0, MAC_BYTES), 12);
     const sent = libc.sendto(fd, memory.address, frame.length, 0, to.address, to.bytes.length);
-    check(sent, 'sendto', `frame on ${interfaceName}`);
+    checkSyscall(sent, 'sendto', `frame on ${interfaceName}`);
   } finally {
     libc.close(fd);
   }
@@ -46,14 +50,14 @@ export function openPacketSocket(
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
   // With protocol 0, the socket receives nothing until it is bound.
   const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
-  const fd = check(libc.socket(AF_PACKET, type, 0), 'socket', 'AF_PACKET');
+  const fd = checkSyscall(libc.socket(AF_PACKET, type, 0), 'socket', 'AF_PACKET');
   try {
     prepare(fd);
     const place = new Memory(SOCKADDR_LL_BYTES);
     place.setShort(0, AF_PACKET);
     place.view.setUint16(2, protocol);
     place.setInt(4, index);
-    check(libc.bind(fd, place.address, SOCKADDR_LL_BYTES), 'bind', interfaceName);
+    checkSyscall(libc.bind(fd, place.address, SOCKADDR_LL_BYTES), 'bind', interfaceName);
     return fd;
   } catch (error) {
     libc.close(fd);

@@ -5,7 +5,7 @@
  */
 import { totalmem } from 'node:os';
 import { type SysError, WeaveError } from '../../core/errors.js';
-import { check, Errno, errno, libc, sysError } from '../libc.js';
+import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
 import { Memory } from '../memory.js';
 import { AF_INET, SOCK_CLOEXEC, SOCK_DGRAM } from '../socket.js';
 
@@ -83,7 +83,7 @@ export class Tap {
    * Whether the kernel supports UDP GSO on TAP devices (Linux 6.2 and later). It is detected only
    * if offloads are enabled.
    */
-  knowsLargeUdp = false;
+  supportsUdpGso = false;
 
   private constructor(fd: number, name: string) {
     this.fd = fd;
@@ -125,7 +125,7 @@ export class Tap {
     request.setInt(0, programFd ?? -1);
     const result = libc.ioctl(this.fd, TUNSETSTEERINGEBPF, request.address);
     if (programFd === undefined) return;
-    check(result, 'ioctl', `set steering program of ${this.name}`);
+    checkSyscall(result, 'ioctl', `set steering program of ${this.name}`);
     libc.ioctl(this.fd, TUNGETIFF, request.address);
     // If the device is not persistent, it had been deleted, and opening it has just created a new
     // one.
@@ -145,18 +145,22 @@ export class Tap {
     const size = new Memory(8);
     size.setInt(0, VNET_HEADER_BYTES);
     const result = libc.ioctl(this.fd, TUNSETVNETHDRSZ, size.address);
-    check(result, 'ioctl', `set vnet header size of ${this.name}`);
+    checkSyscall(result, 'ioctl', `set vnet header size of ${this.name}`);
     // Probe for UDP GSO. A kernel that does not support a flag rejects the call without changing
     // anything.
-    this.knowsLargeUdp = libc.ioctl(this.fd, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_USO) === 0;
+    this.supportsUdpGso = libc.ioctl(this.fd, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_USO) === 0;
     let features = TUN_F_CSUM;
-    if (segmentation) features |= TUN_F_TSO | (largeUdp && this.knowsLargeUdp ? TUN_F_USO : 0);
+    if (segmentation) features |= TUN_F_TSO | (largeUdp && this.supportsUdpGso ? TUN_F_USO : 0);
     libc.ioctl(this.fd, TUNSETOFFLOAD, features);
   }
 
   /** Sets whether the device survives the exit of this process. */
   setPersist(persist: boolean): void {
-    check(libc.ioctl(this.fd, TUNSETPERSIST, persist ? 1 : 0), 'ioctl', `persist ${this.name}`);
+    checkSyscall(
+      libc.ioctl(this.fd, TUNSETPERSIST, persist ? 1 : 0),
+      'ioctl',
+      `persist ${this.name}`,
+    );
   }
 
   /**
@@ -215,7 +219,7 @@ function attach(fd: number, { name, offloads, isMultiQueue = false }: TapOptions
  * queue.
  */
 function setQueue(name: string): void {
-  const fd = check(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
+  const fd = checkSyscall(libc.socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket');
   const request = new Memory(IFREQ_BYTES);
   request.setText(0, name);
   request.setInt(FLAGS_OFFSET, QUEUED_FRAMES);

@@ -1,10 +1,10 @@
 /**
  * Deletes entries from the kernel's conntrack table. Source: linux/netfilter/nfnetlink_conntrack.h.
  */
-import { type Family, familyOf, type Ip, ipBytes, ipFromBytes } from '../../core/ip.js';
+import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
 import { Errno } from '../libc.js';
 import { NETLINK_NETFILTER } from './netfilter-socket.js';
-import { failedWith, Netlink } from './netlink.js';
+import { hasErrno, Netlink } from './netlink.js';
 import {
   type NetlinkMessage,
   NetlinkWriter,
@@ -38,12 +38,12 @@ export class Conntrack {
    * reach them through DNAT. Returns the number deleted.
    * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
    */
-  forget(addresses: ReadonlySet<Ip>): number {
+  deleteEntries(addresses: ReadonlySet<Ip>): number {
     let count = 0;
     /** Address families whose entire table has already been scanned. */
     const done = new Set<Family>();
     for (const address of addresses) {
-      const family = familyOf(address);
+      const family = ipFamily(address);
       for (const direction of DIRECTIONS) {
         if (done.has(family)) break;
         // Parse entries one at a time, because there may be hundreds of thousands.
@@ -64,7 +64,7 @@ export class Conntrack {
   }
 
   #list(address: Ip, direction: (typeof DIRECTIONS)[number]): NetlinkMessage[] {
-    const family = familyOf(address);
+    const family = ipFamily(address);
     const request = new NetlinkWriter(MESSAGE_GET, NLM_F_REQUEST | NLM_F_DUMP)
       .u8(AF_OF[family], 0, 0, 0)
       .nest(direction, (tuple) => {
@@ -91,7 +91,7 @@ export class Conntrack {
       this.#netlink.request(request, 'delete conntrack entry');
       return true;
     } catch (error) {
-      if (failedWith(error, Errno.ENOENT)) return false;
+      if (hasErrno(error, Errno.ENOENT)) return false;
       throw error;
     }
   }

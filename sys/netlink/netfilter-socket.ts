@@ -4,8 +4,8 @@
  * thread pool.
  * Source: netlink(7), linux/netfilter/nfnetlink.h.
  */
-import { check, declare, Errno, errno, libc } from '../libc.js';
-import { addressOf, Memory } from '../memory.js';
+import { checkSyscall, declareCFunction, Errno, errno, libc } from '../libc.js';
+import { Memory, nativeAddress } from '../memory.js';
 import {
   SO_RCVBUF,
   SO_RCVBUFFORCE,
@@ -16,7 +16,7 @@ import {
   setIntOption,
   trySetIntOption,
 } from '../socket.js';
-import { closeAside } from './close-aside.js';
+import { closeInBackground } from './background-close.js';
 
 const AF_NETLINK = 16;
 export const NETLINK_NETFILTER = 12;
@@ -45,13 +45,13 @@ interface AsyncPoll {
   ): void;
 }
 
-const poll = declare<AsyncPoll>('int poll(uintptr_t, ulong, int)');
+const poll = declareCFunction<AsyncPoll>('int poll(uintptr_t, ulong, int)');
 
 /**
  * The result of `receive`: a datagram, `nothing` if none is queued, or `lost` if the socket buffer
  * overflowed.
  */
-export type Received = Uint8Array | 'nothing' | 'lost';
+export type NetlinkReceiveResult = Uint8Array | 'nothing' | 'lost';
 
 export class NetfilterSocket {
   readonly fd: number;
@@ -74,11 +74,11 @@ export class NetfilterSocket {
     receiveBytes = RECEIVE_BYTES,
   ): NetfilterSocket {
     const type = SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK;
-    const fd = check(libc.socket(AF_NETLINK, type, protocol), 'socket', 'netlink');
+    const fd = checkSyscall(libc.socket(AF_NETLINK, type, protocol), 'socket', 'netlink');
     try {
       const address = new Memory(SOCKADDR_NL_BYTES);
       address.setShort(0, AF_NETLINK);
-      check(libc.bind(fd, address.address, SOCKADDR_NL_BYTES), 'bind', 'netfilter');
+      checkSyscall(libc.bind(fd, address.address, SOCKADDR_NL_BYTES), 'bind', 'netfilter');
       for (const group of groups) setIntOption(fd, SOL_NETLINK, NETLINK_ADD_MEMBERSHIP, group);
       if (!trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)) {
         trySetIntOption(fd, SOL_SOCKET, SO_RCVBUF, RECEIVE_BUFFER_BYTES);
@@ -95,7 +95,7 @@ export class NetfilterSocket {
     const memory = new Memory(SOCKADDR_NL_BYTES + 4);
     memory.setInt(SOCKADDR_NL_BYTES, SOCKADDR_NL_BYTES);
     const length = memory.address + SOCKADDR_NL_BYTES;
-    check(libc.getsockname(this.fd, memory.address, length), 'getsockname', 'netfilter');
+    checkSyscall(libc.getsockname(this.fd, memory.address, length), 'getsockname', 'netfilter');
     return memory.view.getUint32(4, true);
   }
 
@@ -105,28 +105,28 @@ export class NetfilterSocket {
     kernel.setShort(0, AF_NETLINK);
     const sent = libc.sendto(
       this.fd,
-      addressOf(bytes),
+      nativeAddress(bytes),
       bytes.length,
       0,
       kernel.address,
       SOCKADDR_NL_BYTES,
     );
-    check(sent, 'sendto', 'netfilter');
+    checkSyscall(sent, 'sendto', 'netfilter');
   }
 
   /** Reads one datagram without blocking. The returned bytes are valid only until the next call. */
-  receive(): Received {
+  receive(): NetlinkReceiveResult {
     const bytes = libc.read(this.fd, this.#buffer.address, this.#buffer.bytes.length);
     if (bytes >= 0) return this.#buffer.bytes.subarray(0, bytes);
     const reason = errno();
     if (reason === Errno.EAGAIN || reason === Errno.EINTR) return 'nothing';
     if (reason === Errno.ENOBUFS) return 'lost';
-    check(bytes, 'read', 'netfilter');
+    checkSyscall(bytes, 'read', 'netfilter');
     return 'nothing';
   }
 
   close(): void {
-    closeAside(this.fd);
+    closeInBackground(this.fd);
   }
 }
 

@@ -187,7 +187,7 @@ export function parseList(bytes: Buffer = Buffer.alloc(0)): Buffer[] {
 }
 
 /** Decodes a NUL-terminated string attribute. A missing attribute yields an empty string. */
-export function textOf(value: Buffer | undefined): string {
+export function parseStringAttribute(value: Buffer | undefined): string {
   if (value === undefined) return '';
   const end = value.indexOf(0);
   return value.toString('utf8', 0, end < 0 ? value.length : end);

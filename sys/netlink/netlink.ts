@@ -4,10 +4,18 @@
  * opened. Source: netlink(7).
  */
 import { DecodeError } from '../../core/errors.js';
-import { check, declare, Errno, errno, errnoName, libc, sysError } from '../libc.js';
+import {
+  checkSyscall,
+  declareCFunction,
+  Errno,
+  errno,
+  errnoName,
+  libc,
+  sysError,
+} from '../libc.js';
 import { Memory } from '../memory.js';
 import { SOCK_CLOEXEC, SOCK_RAW, trySetIntOption } from '../socket.js';
-import { closeAside } from './close-aside.js';
+import { closeInBackground } from './background-close.js';
 import { NETLINK_NETFILTER } from './netfilter-socket.js';
 import {
   type NetlinkMessage,
@@ -18,7 +26,7 @@ import {
   NLMSG_ERROR,
   parseAttributes,
   parseMessages,
-  textOf,
+  parseStringAttribute,
 } from './netlink-message.js';
 
 const AF_NETLINK = 16;
@@ -53,7 +61,7 @@ interface AsyncWrite {
     done: (error: unknown, written: number) => void,
   ): void;
 }
-const write = declare<AsyncWrite>('intptr_t write(int, uintptr_t, size_t)');
+const write = declareCFunction<AsyncWrite>('intptr_t write(int, uintptr_t, size_t)');
 
 export class Netlink {
   readonly #fd: number;
@@ -63,7 +71,7 @@ export class Netlink {
   /** Opens a socket in the calling thread's network namespace. */
   constructor(protocol: number) {
     const type = SOCK_RAW | SOCK_CLOEXEC;
-    this.#fd = check(libc.socket(AF_NETLINK, type, protocol), 'socket', 'AF_NETLINK');
+    this.#fd = checkSyscall(libc.socket(AF_NETLINK, type, protocol), 'socket', 'AF_NETLINK');
     this.#protocol = protocol;
     // Enable extended ACKs if available. Older kernels return less detailed errors.
     trySetIntOption(this.#fd, SOL_NETLINK, NETLINK_CAP_ACK, 1);
@@ -86,7 +94,7 @@ export class Netlink {
    */
   dump(makeRequest: () => NetlinkWriter, operation: string): NetlinkMessage[] {
     return checkResponses(
-      readWhole(() => this.#exchange(makeRequest(), operation)),
+      readConsistentDump(() => this.#exchange(makeRequest(), operation)),
       operation,
     );
   }
@@ -100,7 +108,7 @@ export class Netlink {
     // Wipe both copies, because some requests contain keys.
     message.bytes.fill(0, 0, bytes.length);
     bytes.fill(0);
-    check(written, 'netlink', operation);
+    checkSyscall(written, 'netlink', operation);
     return this.#readResponses(operation);
   }
 
@@ -108,7 +116,7 @@ export class Netlink {
    * Like `request`, but runs on the thread pool, for slow operations. The socket must stay open and
    * unused until the promise settles.
    */
-  async requestAside(writer: NetlinkWriter, operation: string): Promise<NetlinkMessage[]> {
+  async requestAsync(writer: NetlinkWriter, operation: string): Promise<NetlinkMessage[]> {
     this.#sequence += 1;
     const bytes = writer.finish(this.#sequence);
     const message = new Memory(bytes.length);
@@ -138,7 +146,7 @@ export class Netlink {
   }
 
   close(): void {
-    if (this.#protocol === NETLINK_NETFILTER) closeAside(this.#fd);
+    if (this.#protocol === NETLINK_NETFILTER) closeInBackground(this.#fd);
     else libc.close(this.#fd);
   }
 
@@ -147,7 +155,7 @@ export class Netlink {
     while (bytes < 0 && errno() === Errno.EINTR) {
       bytes = libc.read(this.#fd, received.address, RECEIVE_BYTES);
     }
-    check(bytes, 'netlink', operation);
+    checkSyscall(bytes, 'netlink', operation);
     return parseMessages(Buffer.from(received.bytes.subarray(0, bytes)));
   }
 }
@@ -157,7 +165,7 @@ export class Netlink {
  * or removed during a multipart dump, the kernel may skip unrelated entries, and sets
  * NLM_F_DUMP_INTR.
  */
-export function readWhole(read: () => NetlinkMessage[]): NetlinkMessage[] {
+export function readConsistentDump(read: () => NetlinkMessage[]): NetlinkMessage[] {
   for (let attempt = 1; ; attempt++) {
     const responses = read();
     const isInterrupted = responses.some(({ flags }) => (flags & NLM_F_DUMP_INTR) !== 0);
@@ -180,12 +188,12 @@ function checkResponses(responses: NetlinkMessage[], operation: string): Netlink
   const attributesAt = type === NLMSG_DONE ? 4 : ERROR_BYTES;
   const explained = (flags & NLM_F_ACK_TLVS) !== 0 && body.length > attributesAt;
   const attributes = explained ? parseAttributes(body.subarray(attributesAt)) : null;
-  const detail = textOf(attributes?.get(NLMSGERR_ATTR_MSG));
+  const detail = parseStringAttribute(attributes?.get(NLMSGERR_ATTR_MSG));
   throw sysError('netlink', detail === '' ? operation : `${operation}: ${detail}`, error);
 }
 
 /** Returns whether an error has one of the given errno values. */
-export function failedWith(error: unknown, ...numbers: readonly number[]): boolean {
+export function hasErrno(error: unknown, ...numbers: readonly number[]): boolean {
   const code = (error as { code?: unknown } | null)?.code;
   return numbers.some((number) => errnoName(number) === code);
 }

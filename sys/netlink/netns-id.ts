@@ -3,7 +3,7 @@
  * other end of a veth pair.
  * Source: rtnetlink(7), `RTM_GETNSID` in linux/rtnetlink.h, linux/net_namespace.h.
  */
-import { check, libc, sysError } from '../libc.js';
+import { checkSyscall, libc, sysError } from '../libc.js';
 import { Memory } from '../memory.js';
 import { SOCK_CLOEXEC, SOCK_RAW } from '../socket.js';
 
@@ -27,8 +27,8 @@ const REPLY_BYTES = 256;
  * none is assigned. Use `withNetns` to query from another namespace.
  * @throws {SysError} `EINVAL` if `fd` is not a network namespace.
  */
-export function netnsIdOf(fd: number): number | null {
-  const socket = check(
+export function getNetnsId(fd: number): number | null {
+  const socket = checkSyscall(
     libc.socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, NETLINK_ROUTE),
     'socket',
     'AF_NETLINK',
@@ -42,9 +42,13 @@ export function netnsIdOf(fd: number): number | null {
     memory.setShort(ATTRIBUTES_AT + 2, NETNSA_FD);
     memory.setInt(ATTRIBUTES_AT + 4, fd);
     // The kernel queues the response during the write, so the read never blocks.
-    check(libc.write(socket, memory.address, REQUEST_BYTES), 'write', 'RTM_GETNSID');
+    checkSyscall(libc.write(socket, memory.address, REQUEST_BYTES), 'write', 'RTM_GETNSID');
     memory.bytes.fill(0);
-    const bytes = check(libc.read(socket, memory.address, REPLY_BYTES), 'read', 'RTM_GETNSID');
+    const bytes = checkSyscall(
+      libc.read(socket, memory.address, REPLY_BYTES),
+      'read',
+      'RTM_GETNSID',
+    );
     return parseReply(memory, bytes);
   } finally {
     libc.close(socket);

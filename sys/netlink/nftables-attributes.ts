@@ -3,7 +3,7 @@
 /** The nfnetlink subsystem ID of nftables. */
 export const NFTABLES = 10;
 /** Size of `struct nfgenmsg`, which precedes the attributes. */
-export const GENERIC_BYTES = 4;
+export const NFGENMSG_BYTES = 4;
 /** The table name attribute, which has the same number in all message types. */
 export const TABLE_NAME = 1;
 export const CHAIN = { table: 1, name: 3, hook: 4, policy: 5, type: 7 } as const;

@@ -51,12 +51,12 @@ const VERDICT_REGISTER = 0;
 const REGISTER = 1;
 const INTERFACE_NAME_BYTES = 16;
 
-export interface ChainPlace {
+export interface ChainRef {
   readonly table: string;
   readonly name: string;
 }
 
-export interface HookedChain extends ChainPlace {
+export interface BaseChain extends ChainRef {
   /** The hook number within the family, as defined in linux/netfilter_bridge.h for example. */
   readonly hook: number;
   readonly priority: number;
@@ -98,7 +98,7 @@ export class NftablesBatch {
   }
 
   /** Adds a base chain with an accept policy, unless it already exists. */
-  addChain({ table, name, hook, priority }: HookedChain): this {
+  addChain({ table, name, hook, priority }: BaseChain): this {
     this.add(MESSAGE.newChain, NLM_F_CREATE)
       .attributeText(CHAIN.table, table)
       .attributeText(CHAIN.name, name)
@@ -110,21 +110,21 @@ export class NftablesBatch {
     return this;
   }
 
-  deleteRules({ table, name }: ChainPlace): this {
+  deleteRules({ table, name }: ChainRef): this {
     const writer = this.add(MESSAGE.deleteRules).attributeText(RULE.table, table);
     writer.attributeText(RULE.chain, name);
     return this;
   }
 
   /** Deletes a chain, which must be empty. */
-  deleteChain({ table, name }: ChainPlace): this {
+  deleteChain({ table, name }: ChainRef): this {
     const writer = this.add(MESSAGE.deleteChain).attributeText(CHAIN.table, table);
     writer.attributeText(CHAIN.name, name);
     return this;
   }
 
   /** Appends a rule to a chain. */
-  addRule({ table, name }: ChainPlace, expressions: readonly Expression[]): this {
+  addRule({ table, name }: ChainRef, expressions: readonly Expression[]): this {
     this.add(MESSAGE.newRule, NLM_F_CREATE | NLM_F_APPEND)
       .attributeText(RULE.table, table)
       .attributeText(RULE.chain, name)
@@ -198,7 +198,7 @@ const equals = (value: Uint8Array): Expression => ({
  * Returns expressions that match the input interface by name. The interface does not have to exist
  * yet.
  */
-export function arrivedOver(interfaceName: string): Expression[] {
+export function matchInputInterface(interfaceName: string): Expression[] {
   const name = Buffer.alloc(INTERFACE_NAME_BYTES);
   name.write(interfaceName, 'latin1');
   const load: Expression = {
@@ -225,13 +225,13 @@ const loadField = (field: keyof typeof FIELDS, bytes: number): Expression => ({
 });
 
 /** Returns expressions that match an IPv4 protocol number. */
-export const isOfProtocol = (protocol: number): Expression[] => [
+export const matchProtocol = (protocol: number): Expression[] => [
   loadField('protocol', 1),
   equals(Buffer.from([protocol])),
 ];
 
 /** Returns expressions that match packets whose source or destination is in an IPv4 network. */
-export function isInNetwork(
+export function matchNetwork(
   field: 'source' | 'destination',
   network: { readonly address: number; readonly prefixLength: number },
 ): Expression[] {

@@ -20,13 +20,13 @@ import {
   parseAttributes,
   parseList,
   parseMessages,
-  textOf,
+  parseStringAttribute,
 } from './netlink-message.js';
 import {
   DATA,
   EXPRESSION,
-  GENERIC_BYTES,
   LIST_ELEMENT,
+  NFGENMSG_BYTES,
   NFTABLES,
   USERDATA_COMMENT,
 } from './nftables-attributes.js';
@@ -149,7 +149,7 @@ export class NftablesElements {
 }
 
 function parseElements(body: Buffer): ListedElement[] {
-  const list = parseAttributes(body.subarray(GENERIC_BYTES)).get(ATTRIBUTE.elements);
+  const list = parseAttributes(body.subarray(NFGENMSG_BYTES)).get(ATTRIBUTE.elements);
   return parseList(list).map((element) => {
     const attributes = parseAttributes(element);
     const key = parseAttributes(attributes.get(ELEMENT.key) ?? EMPTY).get(DATA.value) ?? EMPTY;
@@ -158,7 +158,7 @@ function parseElements(body: Buffer): ListedElement[] {
     const counter = parseAttributes(expression.get(EXPRESSION.data) ?? EMPTY).get(COUNTER_PACKETS);
     return {
       key,
-      comment: userdata === undefined ? '' : textOf(userdata.subarray(2)),
+      comment: userdata === undefined ? '' : parseStringAttribute(userdata.subarray(2)),
       packets: counter?.length === 8 ? Number(counter.readBigUInt64BE()) : 0,
       expires: attributes.has(ELEMENT.timeout),
     };

@@ -8,9 +8,9 @@ import {
   NLM_F_REQUEST,
   parseAttributes,
   parseMessages,
-  textOf,
+  parseStringAttribute,
 } from './netlink-message.js';
-import { GENERIC_BYTES, NFTABLES, TABLE_NAME } from './nftables-attributes.js';
+import { NFGENMSG_BYTES, NFTABLES, TABLE_NAME } from './nftables-attributes.js';
 
 /** The multicast group NFNLGRP_NFTABLES. */
 const GROUP = 7;
@@ -34,8 +34,10 @@ const WAIT_MS = 10_000;
 const parse = (datagram: Buffer): TableChange[] =>
   parseMessages(datagram).flatMap(({ type, port, body }) => {
     if (type >> 8 !== NFTABLES || type === MESSAGE_NEW_GENERATION) return [];
-    const attributes = parseAttributes(body.subarray(GENERIC_BYTES), WANTED);
-    return [{ family: body.readUInt8(0), table: textOf(attributes.get(TABLE_NAME)), port }];
+    const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES), WANTED);
+    return [
+      { family: body.readUInt8(0), table: parseStringAttribute(attributes.get(TABLE_NAME)), port },
+    ];
   });
 
 export class NftablesEvents {

@@ -14,7 +14,7 @@ import {
   NLM_F_REQUEST,
   parseAttributes,
   parseList,
-  textOf,
+  parseStringAttribute,
 } from './netlink-message.js';
 import {
   CHAIN,
@@ -22,10 +22,10 @@ import {
   DATA,
   EQUAL,
   EXPRESSION,
-  GENERIC_BYTES,
   HOOK,
   IMMEDIATE,
   META,
+  NFGENMSG_BYTES,
   NFTABLES,
   RULE,
   TABLE_NAME,
@@ -74,7 +74,7 @@ export function fingerprintTable(family: number, table: string): string {
     return (
       netlink
         .dump(request, `list table ${table}`)
-        .map(({ body }) => body.subarray(GENERIC_BYTES))
+        .map(({ body }) => body.subarray(NFGENMSG_BYTES))
         // Older kernels ignore the table filter and dump all tables, so check the table name, which
         // is the first attribute.
         .filter((body) => name.equals(body.subarray(4, 4 + name.length)))
@@ -94,7 +94,7 @@ export function fingerprintTable(family: number, table: string): string {
       if ((flags & SET_CONSTANT) !== 0) continue;
       for (const type of Object.values(SET)) hash.update(set.get(type) ?? EMPTY);
       if ((flags & SET_FILLED_BY_RULES) !== 0) continue;
-      for (const elements of list(MESSAGE_GET_ELEMENTS, textOf(set.get(SET.name)))) {
+      for (const elements of list(MESSAGE_GET_ELEMENTS, parseStringAttribute(set.get(SET.name)))) {
         for (const part of (flags & SET_TIMEOUT) === 0 ? [elements] : permanentElements(elements)) {
           hash.update(part);
         }
@@ -123,8 +123,9 @@ export function readRules(family: number, table: string, chain: string): ListedR
       .attributeText(RULE.chain, chain),
   );
   return rules.flatMap(({ body }) => {
-    const attributes = parseAttributes(body.subarray(GENERIC_BYTES));
-    const isOf = (type: number, name: string) => textOf(attributes.get(type)) === name;
+    const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES));
+    const isOf = (type: number, name: string) =>
+      parseStringAttribute(attributes.get(type)) === name;
     return isOf(RULE.table, table) && isOf(RULE.chain, chain) ? [parseRule(attributes)] : [];
   });
 }
@@ -145,20 +146,21 @@ function parseRule(attributes: ReadonlyMap<number, Buffer>): ListedRule {
 function parseComment(userdata: Buffer): string | null {
   for (let at = 0; at + 2 <= userdata.length; at += 2 + userdata.readUInt8(at + 1)) {
     const end = at + 2 + userdata.readUInt8(at + 1);
-    if (userdata.readUInt8(at) === USERDATA_COMMENT) return textOf(userdata.subarray(at + 2, end));
+    if (userdata.readUInt8(at) === USERDATA_COMMENT)
+      return parseStringAttribute(userdata.subarray(at + 2, end));
   }
   return null;
 }
 
 function describe(expression: Buffer): string {
   const parts = parseAttributes(expression);
-  const name = textOf(parts.get(EXPRESSION.name));
+  const name = parseStringAttribute(parts.get(EXPRESSION.name));
   const data = parseAttributes(parts.get(EXPRESSION.data) ?? EMPTY);
   const number = (type: number): number | undefined => data.get(type)?.readInt32BE(0);
-  if (name === 'match' || name === 'target') return textOf(data.get(EXTENSION_NAME));
+  if (name === 'match' || name === 'target') return parseStringAttribute(data.get(EXTENSION_NAME));
   if (name === 'meta' && number(META.key) === META_OIFNAME) return 'oifname';
   if (name === 'cmp' && number(COMPARE.operation) === EQUAL) {
-    return `== ${textOf(parseAttributes(data.get(COMPARE.data) ?? EMPTY).get(DATA.value))}`;
+    return `== ${parseStringAttribute(parseAttributes(data.get(COMPARE.data) ?? EMPTY).get(DATA.value))}`;
   }
   if (name !== 'immediate') return name;
   const verdict = parseAttributes(data.get(IMMEDIATE.data) ?? EMPTY).get(DATA.verdict);
@@ -167,7 +169,7 @@ function describe(expression: Buffer): string {
   const values = parseAttributes(verdict);
   const text = VERDICTS.get((values.get(code)?.readInt32BE(0) ?? 0) as 0) ?? 'verdict';
   const target = values.get(chain);
-  return target === undefined ? text : `${text} ${textOf(target)}`;
+  return target === undefined ? text : `${text} ${parseStringAttribute(target)}`;
 }
 
 /** Hashes a rule's comment and expressions, ignoring counter values. */
@@ -175,7 +177,9 @@ function ruleDigest(attributes: ReadonlyMap<number, Buffer>): string {
   const expressions = parseList(attributes.get(RULE.expressions)).flatMap((expression) => {
     const parts = parseAttributes(expression);
     const name = parts.get(EXPRESSION.name) ?? EMPTY;
-    return textOf(name) === 'counter' ? [name] : [name, parts.get(EXPRESSION.data) ?? EMPTY];
+    return parseStringAttribute(name) === 'counter'
+      ? [name]
+      : [name, parts.get(EXPRESSION.data) ?? EMPTY];
   });
   const hash = createHash('sha256');
   for (const part of [attributes.get(RULE.userdata) ?? EMPTY, ...expressions]) {
@@ -186,19 +190,19 @@ function ruleDigest(attributes: ReadonlyMap<number, Buffer>): string {
 }
 
 function parseChain({ body }: NetlinkMessage): ListedChain {
-  const attributes = parseAttributes(body.subarray(GENERIC_BYTES));
+  const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES));
   const hook = attributes.get(CHAIN.hook);
   const place = hook === undefined ? null : parseAttributes(hook);
   return {
     family: body.readUInt8(0),
-    table: textOf(attributes.get(CHAIN.table)),
-    name: textOf(attributes.get(CHAIN.name)),
+    table: parseStringAttribute(attributes.get(CHAIN.table)),
+    name: parseStringAttribute(attributes.get(CHAIN.name)),
     hook:
       place === null
         ? null
         : {
             number: place.get(HOOK.number)?.readUInt32BE(0) ?? 0,
-            type: textOf(attributes.get(CHAIN.type)),
+            type: parseStringAttribute(attributes.get(CHAIN.type)),
             dropsByDefault: attributes.get(CHAIN.policy)?.readUInt32BE(0) === POLICY_DROP,
           },
   };

@@ -11,7 +11,7 @@ import {
   NLMSG_ERROR,
   parseAttributes,
   parseMessages,
-  textOf,
+  parseStringAttribute,
 } from './netlink-message.js';
 
 const MESSAGE_PACKET = 4 << 8;
@@ -95,6 +95,6 @@ export function parseLoggedPackets(datagram: Buffer): LoggedPacket[] {
     if (type !== MESSAGE_PACKET) return [];
     const attributes = parseAttributes(body.subarray(GENERIC_BYTES));
     const payload = attributes.get(PACKET.payload) ?? Buffer.alloc(0);
-    return [{ prefix: textOf(attributes.get(PACKET.prefix)), payload }];
+    return [{ prefix: parseStringAttribute(attributes.get(PACKET.prefix)), payload }];
   });
 }

@@ -5,8 +5,8 @@
  */
 import type { TraceStep } from '../../core/nftables.js';
 import { NetfilterSocket, waitReadable } from './netfilter-socket.js';
-import { parseAttributes, parseMessages, textOf } from './netlink-message.js';
-import { GENERIC_BYTES, NFTABLES } from './nftables-attributes.js';
+import { parseAttributes, parseMessages, parseStringAttribute } from './netlink-message.js';
+import { NFGENMSG_BYTES, NFTABLES } from './nftables-attributes.js';
 
 const GROUP = 9;
 const MESSAGE_TRACE = (NFTABLES << 8) | 17;
@@ -58,7 +58,7 @@ export class PacketTrace {
 }
 
 function parseStep({ body }: { readonly body: Buffer }): TraceStep {
-  const attributes = parseAttributes(body.subarray(GENERIC_BYTES));
+  const attributes = parseAttributes(body.subarray(NFGENMSG_BYTES));
   const number = (type: number): number | undefined => attributes.get(type)?.readInt32BE(0);
   const isPolicy = number(TRACE.type) === TYPE_POLICY;
   const verdict = parseAttributes(attributes.get(TRACE.verdict) ?? EMPTY).get(VERDICT_CODE);
@@ -66,8 +66,8 @@ function parseStep({ body }: { readonly body: Buffer }): TraceStep {
   return {
     id: number(TRACE.id) ?? 0,
     family: body.readUInt8(0),
-    table: textOf(attributes.get(TRACE.table)),
-    chain: textOf(attributes.get(TRACE.chain)),
+    table: parseStringAttribute(attributes.get(TRACE.table)),
+    chain: parseStringAttribute(attributes.get(TRACE.chain)),
     handle: isPolicy ? null : Number(attributes.get(TRACE.handle)?.readBigUInt64BE() ?? 0),
     isDrop: code === DROP,
     isRouted: attributes.has(TRACE.output),

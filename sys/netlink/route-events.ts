@@ -7,7 +7,7 @@
 import { ipFromBytes, isLinkLocal } from '../../core/ip.js';
 import { NetfilterSocket } from './netfilter-socket.js';
 import { NETLINK_ROUTE } from './netlink.js';
-import { parseAttributes, parseMessages, textOf } from './netlink-message.js';
+import { parseAttributes, parseMessages, parseStringAttribute } from './netlink-message.js';
 
 const RTNLGRP = {
   link: 1,
@@ -87,7 +87,8 @@ function isRelevant({ type, body }: { readonly type: number; readonly body: Buff
   // Newer kernels report a feature change on a bridge whenever a port is added or removed.
   if (attributes.get(IFLA_EVENT)?.readUInt32LE() === IFLA_EVENT_FEATURES) return false;
   const info = attributes.get(IFLA_LINKINFO);
-  const kind = info === undefined ? '' : textOf(parseAttributes(info).get(IFLA_INFO_KIND));
+  const kind =
+    info === undefined ? '' : parseStringAttribute(parseAttributes(info).get(IFLA_INFO_KIND));
   return kind !== 'veth' || (body.readUInt32LE(8) & IFF_UP) !== 0;
 }
 

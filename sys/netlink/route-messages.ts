@@ -3,18 +3,18 @@
  * Source: rtnetlink(7), linux/rtnetlink.h, linux/fib_rules.h.
  */
 import {
-  bitsOf,
+  addressBits,
   type Cidr,
   type Family,
-  familyOf,
   type Ip,
   ipBytes,
+  ipFamily,
   ipFromBytes,
 } from '../../core/ip.js';
-import { NetlinkWriter, parseAttributes, textOf } from './netlink-message.js';
+import { NetlinkWriter, parseAttributes, parseStringAttribute } from './netlink-message.js';
 
 /** The AF_INET and AF_INET6 constants, by IP version. */
-export const AF_OF = { 4: 2, 6: 10 } as const;
+export const ADDRESS_FAMILIES = { 4: 2, 6: 10 } as const;
 const RTA_DST = 1;
 const RTA_OIF = 4;
 const RTA_GATEWAY = 5;
@@ -74,13 +74,13 @@ export interface RoutingRule {
   /** The destination prefix, in the same family as `source`. */
   readonly destination: Cidr;
   /** Whether the rule matches only locally generated packets (`iif lo`). */
-  readonly isOwn: boolean;
+  readonly isLocalOrigin: boolean;
   readonly table: number;
   /**
    * Ignores routes with this prefix length or less (`suppress_prefixlength`). Null means that all
    * routes apply.
    */
-  readonly longerThan: number | null;
+  readonly suppressPrefixLength: number | null;
   /** The source ports to match. If omitted, any port matches. */
   readonly sourcePorts?: PortRange;
   readonly destinationPorts?: PortRange;
@@ -94,10 +94,10 @@ export interface RoutingRule {
  * Returns whether a message has the given address family, or is IPv4 or IPv6 if `family` is
  * undefined. A kernel without IPv6 responds to IPv6 dumps with the entries of all families.
  */
-export const isOf = (body: Buffer, family: Family | undefined): boolean =>
+export const hasAddressFamily = (body: Buffer, family: Family | undefined): boolean =>
   family === undefined
-    ? Object.values<number>(AF_OF).includes(body.readUInt8(0))
-    : body.readUInt8(0) === AF_OF[family];
+    ? Object.values<number>(ADDRESS_FAMILIES).includes(body.readUInt8(0))
+    : body.readUInt8(0) === ADDRESS_FAMILIES[family];
 
 /** Builds a CIDR from an address attribute. The attribute is absent for a default route. */
 const cidrOf = (family: Family, bytes: Buffer | undefined, prefixLength: number): Cidr => ({
@@ -110,7 +110,7 @@ const cidrOf = (family: Family, bytes: Buffer | undefined, prefixLength: number)
  * another family or table.
  */
 export function parseRoutes(body: Buffer, family: Family, table: number): Route[] {
-  if (!isOf(body, family)) return [];
+  if (!hasAddressFamily(body, family)) return [];
   // Check the table in the header first, to cheaply skip the local table, which is often large.
   if (body.readUInt8(4) !== (table > 255 ? RT_TABLE_COMPAT : table)) return [];
   const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
@@ -138,16 +138,16 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Route[
 
 /** Parses a routing rule. Returns null if it belongs to another family or is not a table lookup. */
 export function parseRule(body: Buffer, family: Family): RoutingRule | null {
-  if (!isOf(body, family) || body.readUInt8(7) !== FR_ACT_TO_TBL) return null;
+  if (!hasAddressFamily(body, family) || body.readUInt8(7) !== FR_ACT_TO_TBL) return null;
   const attributes = parseAttributes(body.subarray(ROUTE_BODY_BYTES));
-  const longerThan = attributes.get(FRA.maxIgnoredPrefix)?.readInt32LE(0) ?? -1;
+  const suppressPrefixLength = attributes.get(FRA.maxIgnoredPrefix)?.readInt32LE(0) ?? -1;
   return {
     priority: attributes.get(FRA.priority)?.readUInt32LE(0) ?? 0,
     source: cidrOf(family, attributes.get(FRA.source), body.readUInt8(2)),
     destination: cidrOf(family, attributes.get(FRA.destination), body.readUInt8(1)),
-    isOwn: textOf(attributes.get(FRA.inputName)) === 'lo',
+    isLocalOrigin: parseStringAttribute(attributes.get(FRA.inputName)) === 'lo',
     table: attributes.get(FRA.table)?.readUInt32LE(0) ?? body.readUInt8(4),
-    longerThan: longerThan < 0 ? null : longerThan,
+    suppressPrefixLength: suppressPrefixLength < 0 ? null : suppressPrefixLength,
     protocol: attributes.get(FRA.protocol)?.readUInt8(0) ?? 0,
     ...portsOf('sourcePorts', attributes.get(FRA.sourcePorts)),
     ...portsOf('destinationPorts', attributes.get(FRA.destinationPorts)),
@@ -166,14 +166,14 @@ const portsOf = <Name extends string>(
       });
 
 /** Builds a request that looks up the route to an address, like `ip route get`. */
-export const routeQuestion = (type: number, flags: number, address: Ip): NetlinkWriter =>
+export const routeLookupRequest = (type: number, flags: number, address: Ip): NetlinkWriter =>
   new NetlinkWriter(type, flags)
-    .u8(AF_OF[familyOf(address)], bitsOf(address), 0, 0, 0, 0, 0, 0)
+    .u8(ADDRESS_FAMILIES[ipFamily(address)], addressBits(address), 0, 0, 0, 0, 0, 0)
     .u32(0)
     .attribute(RTA_DST, ipBytes(address));
 
 /** Returns the output interface index of a route message, or 0 if it has none. */
-export const deviceOf = (body: Buffer): number =>
+export const parseOutputInterface = (body: Buffer): number =>
   parseAttributes(body.subarray(ROUTE_BODY_BYTES)).get(RTA_OIF)?.readUInt32LE(0) ?? 0;
 
 export function routeWriter(
@@ -187,7 +187,7 @@ export function routeWriter(
   const scope = gateway === null && device !== 0 ? RT_SCOPE_LINK : RT_SCOPE_UNIVERSE;
   const kind = device === 0 ? RTN_UNREACHABLE : RTN_UNICAST;
   const writer = new NetlinkWriter(type, flags)
-    .u8(AF_OF[familyOf(address)], prefixLength, 0, 0, 0, RTPROT_BOOT, scope, kind)
+    .u8(ADDRESS_FAMILIES[ipFamily(address)], prefixLength, 0, 0, 0, RTPROT_BOOT, scope, kind)
     // Set onlink outside the main table, because other tables have no connected route to the
     // gateway.
     .u32(gateway !== null && table !== RT_TABLE_MAIN ? RTNH_F_ONLINK : 0)
@@ -201,13 +201,19 @@ export function routeWriter(
 export function ruleWriter(type: number, flags: number, rule: RoutingRule): NetlinkWriter {
   const { source, destination } = rule;
   const writer = new NetlinkWriter(type, flags)
-    .u8(AF_OF[familyOf(source.address)], destination.prefixLength, source.prefixLength, 0)
+    .u8(
+      ADDRESS_FAMILIES[ipFamily(source.address)],
+      destination.prefixLength,
+      source.prefixLength,
+      0,
+    )
     .u8(0, 0, 0, FR_ACT_TO_TBL)
     .u32(0);
   if (destination.prefixLength > 0) writer.attribute(FRA.destination, ipBytes(destination.address));
   if (source.prefixLength > 0) writer.attribute(FRA.source, ipBytes(source.address));
-  if (rule.isOwn) writer.attributeText(FRA.inputName, 'lo');
-  if (rule.longerThan !== null) writer.attributeU32(FRA.maxIgnoredPrefix, rule.longerThan);
+  if (rule.isLocalOrigin) writer.attributeText(FRA.inputName, 'lo');
+  if (rule.suppressPrefixLength !== null)
+    writer.attributeU32(FRA.maxIgnoredPrefix, rule.suppressPrefixLength);
   for (const name of ['sourcePorts', 'destinationPorts'] as const) {
     const ports = rule[name];
     if (ports === undefined) continue;

@@ -5,10 +5,10 @@
 import {
   type Cidr,
   type Family,
-  familyOf,
   formatCidr,
   type Ip,
   ipBytes,
+  ipFamily,
   ipFromBytes,
 } from '../../core/ip.js';
 import { NETLINK_ROUTE, Netlink } from './netlink.js';
@@ -21,19 +21,19 @@ import {
   NLM_F_EXCL,
   NLM_F_REQUEST,
   parseAttributes,
-  textOf,
+  parseStringAttribute,
 } from './netlink-message.js';
 import {
-  AF_OF,
-  deviceOf,
-  isOf,
+  ADDRESS_FAMILIES,
+  hasAddressFamily,
+  parseOutputInterface,
   parseRoutes,
   parseRule,
   type Route,
   type RoutingRule,
   RT_SCOPE_UNIVERSE,
   RT_TABLE_MAIN,
-  routeQuestion,
+  routeLookupRequest,
   routeWriter,
   ruleWriter,
 } from './route-messages.js';
@@ -149,7 +149,7 @@ export interface Link {
    */
   readonly hairpin: boolean;
   /** Whether this bridge port is a permanent multicast router port, which receives all groups. */
-  readonly getsAllGroups: boolean;
+  readonly isMulticastRouter: boolean;
   /** The UDP port of a VXLAN device, or 0 for other interfaces. */
   readonly vxlanPort: number;
   /** A tunnel's remote address, or null if the interface is not a point-to-point tunnel. */
@@ -178,7 +178,7 @@ export interface InterfaceAddress extends Cidr {
   readonly isGlobal: boolean;
 }
 
-export interface VethPlan {
+export interface VethSpec {
   readonly name: string;
   readonly peerName: string;
   /** Descriptor of the network namespace in which to create the peer. */
@@ -190,14 +190,14 @@ export interface VethPlan {
   readonly master: number;
 }
 
-export interface BridgePlan {
+export interface BridgeSpec {
   readonly name: string;
   /** The MAC address in colon notation. */
   readonly mac: string;
   readonly mtu: number;
 }
 
-export interface VxlanPlan {
+export interface VxlanSpec {
   readonly name: string;
   /** The UDP port, used both for listening and as the destination port. */
   readonly port: number;
@@ -239,7 +239,7 @@ export class RouteNetlink {
   }
 
   /** Returns the receive counters of each interface, keyed by name. */
-  received(): ReadonlyMap<string, { readonly frames: number; readonly bytes: number }> {
+  receiveCounters(): ReadonlyMap<string, { readonly frames: number; readonly bytes: number }> {
     const all = this.#dumpLinks(0).flatMap(({ body }) => {
       const attributes = parseAttributes(body.subarray(LINK_BODY_BYTES));
       const counts = attributes.get(IFLA.statistics);
@@ -247,7 +247,7 @@ export class RouteNetlink {
       // `struct rtnl_link_stats64` starts with rx_packets, tx_packets and rx_bytes.
       const frames = Number(counts.readBigUInt64LE(0));
       const bytes = Number(counts.readBigUInt64LE(16));
-      return [[textOf(attributes.get(IFLA.name)), { frames, bytes }] as const];
+      return [[parseStringAttribute(attributes.get(IFLA.name)), { frames, bytes }] as const];
     });
     return new Map(all);
   }
@@ -256,7 +256,7 @@ export class RouteNetlink {
    * Creates a bridge with STP and multicast snooping disabled.
    * @throws {SysError} `EEXIST` if the name is in use.
    */
-  addBridge({ name, mac, mtu }: BridgePlan): void {
+  addBridge({ name, mac, mtu }: BridgeSpec): void {
     const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
       .attributeText(IFLA.name, name)
       .attribute(IFLA.address, bytesOf(mac))
@@ -277,7 +277,7 @@ export class RouteNetlink {
    * Creates a veth pair, with the peer placed directly in its target namespace.
    * @throws {SysError} `EEXIST` if a name is in use.
    */
-  addVeth(plan: VethPlan): void {
+  addVeth(plan: VethSpec): void {
     const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
       .attributeText(IFLA.name, plan.name)
       .attributeU32(IFLA.mtu, plan.mtu)
@@ -302,7 +302,7 @@ export class RouteNetlink {
    * VNI of each packet. A namespace can have one such device per UDP port.
    * @throws {SysError} `EEXIST`, or `EOPNOTSUPP` if the kernel lacks VXLAN.
    */
-  addVxlan({ name, port, mtu }: VxlanPlan): void {
+  addVxlan({ name, port, mtu }: VxlanSpec): void {
     const networkOrder = Uint8Array.of(port >> 8, port & 0xff);
     const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
       .attributeText(IFLA.name, name)
@@ -360,7 +360,7 @@ export class RouteNetlink {
    * Makes a bridge port a permanent multicast router port, so that it receives all groups despite
    * snooping.
    */
-  giveAllGroups(port: number): void {
+  setMulticastRouter(port: number): void {
     this.#setPort(port, (info) =>
       info.attributeU8(IFLA_BRIDGE_PORT.multicastRouter, PERMANENT_ROUTER),
     );
@@ -382,7 +382,7 @@ export class RouteNetlink {
    * `net.bridge.bridge-nf-call-…` sysctls are off. This has no effect unless br_netfilter is
    * loaded.
    */
-  filterBridge(index: number, isOn = true): void {
+  setBridgeNetfilter(index: number, isOn = true): void {
     const { filterIpv4, filterIpv6 } = IFLA_BRIDGE;
     const on = Number(isOn);
     this.#setBridge(index, (data) => data.attributeU8(filterIpv4, on).attributeU8(filterIpv6, on));
@@ -392,7 +392,7 @@ export class RouteNetlink {
    * Disables STP and the multicast querier on a bridge, because either could block traffic to a
    * port.
    */
-  openBridge(index: number): void {
+  disableStpAndQuerier(index: number): void {
     const { spanningTree, multicastQuerier } = IFLA_BRIDGE;
     this.#setBridge(index, (data) =>
       data.attributeU32(spanningTree, 0).attributeU8(multicastQuerier, 0),
@@ -454,7 +454,7 @@ export class RouteNetlink {
    */
   async deleteGroup(group: number): Promise<void> {
     const writer = linkWriter(RTM_DELLINK, CHANGE, 0).attributeU32(IFLA.group, group);
-    await this.#socket.requestAside(writer, 'delete interfaces');
+    await this.#socket.requestAsync(writer, 'delete interfaces');
   }
 
   /**
@@ -484,11 +484,11 @@ export class RouteNetlink {
    * @param family The address family to list. Defaults to both.
    */
   addresses(family?: Family): InterfaceAddress[] {
-    const number = family === undefined ? AF_UNSPEC : AF_OF[family];
+    const number = family === undefined ? AF_UNSPEC : ADDRESS_FAMILIES[family];
     const request = (): NetlinkWriter =>
       new NetlinkWriter(RTM_GETADDR, DUMP).u8(number, 0, 0, 0).u32(0);
     return this.#socket.dump(request, 'list addresses').flatMap(({ body }) => {
-      if (!isOf(body, family)) return [];
+      if (!hasAddressFamily(body, family)) return [];
       const attributes = parseAttributes(body.subarray(ADDRESS_BODY_BYTES));
       // Prefer IFA_LOCAL, because on a point-to-point link IFA_ADDRESS is the remote address.
       const bytes = attributes.get(IFA_LOCAL) ?? attributes.get(IFA_ADDRESS);
@@ -507,7 +507,9 @@ export class RouteNetlink {
   /** Returns the routes in a routing table. */
   routes(family: Family, table = RT_TABLE_MAIN): Route[] {
     const request = (): NetlinkWriter =>
-      new NetlinkWriter(RTM_GETROUTE, DUMP).u8(AF_OF[family], 0, 0, 0, 0, 0, 0, 0).u32(0);
+      new NetlinkWriter(RTM_GETROUTE, DUMP)
+        .u8(ADDRESS_FAMILIES[family], 0, 0, 0, 0, 0, 0, 0)
+        .u32(0);
     const messages = this.#socket.dump(request, 'list routes');
     return messages.flatMap(({ body }) => parseRoutes(body, family, table));
   }
@@ -518,9 +520,9 @@ export class RouteNetlink {
    * @throws {SysError} `ENETUNREACH` or a similar error if there is no route.
    */
   deviceTo(address: Ip): number {
-    const question = routeQuestion(RTM_GETROUTE, CHANGE, address);
+    const question = routeLookupRequest(RTM_GETROUTE, CHANGE, address);
     const [response] = this.#socket.request(question, `find route to ${address}`);
-    return deviceOf((response as NetlinkMessage).body);
+    return parseOutputInterface((response as NetlinkMessage).body);
   }
 
   /**
@@ -543,7 +545,7 @@ export class RouteNetlink {
   /** Returns the policy routing rules that look up a table. */
   rules(family: Family): RoutingRule[] {
     const request = (): NetlinkWriter =>
-      new NetlinkWriter(RTM_GETRULE, DUMP).u8(AF_OF[family], 0, 0, 0, 0, 0, 0, 0).u32(0);
+      new NetlinkWriter(RTM_GETRULE, DUMP).u8(ADDRESS_FAMILIES[family], 0, 0, 0, 0, 0, 0, 0).u32(0);
     const messages = this.#socket.dump(request, 'list routing rules');
     return messages.flatMap(({ body }) => parseRule(body, family) ?? []);
   }
@@ -575,10 +577,10 @@ function linkWriter(type: number, flags: number, index: number, up = 0, change =
  * IFA_ADDRESS.
  */
 function addressWriter(type: number, flags: number, device: number, cidr: Cidr): NetlinkWriter {
-  const family = familyOf(cidr.address);
+  const family = ipFamily(cidr.address);
   const bytes = ipBytes(cidr.address);
   return new NetlinkWriter(type, flags)
-    .u8(AF_OF[family], cidr.prefixLength, family === 6 ? IFA_F_NODAD : 0, 0)
+    .u8(ADDRESS_FAMILIES[family], cidr.prefixLength, family === 6 ? IFA_F_NODAD : 0, 0)
     .u32(device)
     .attribute(IFA_LOCAL, bytes)
     .attribute(IFA_ADDRESS, bytes);
@@ -586,7 +588,7 @@ function addressWriter(type: number, flags: number, device: number, cidr: Cidr):
 
 /** Returns a network's broadcast address, or null for IPv6 and for /31 and /32 networks. */
 function broadcastOf({ address, prefixLength }: Cidr): Uint8Array | null {
-  if (familyOf(address) === 6 || prefixLength > 30) return null;
+  if (ipFamily(address) === 6 || prefixLength > 30) return null;
   const bytes = ipBytes(address);
   for (const index of bytes.keys()) {
     bytes[index] =
@@ -603,7 +605,7 @@ function parseLink({ body }: NetlinkMessage): Link {
   const number = (type: number): number => attributes.get(type)?.readUInt32LE(0) ?? 0;
   const info = attributes.get(IFLA.linkInfo);
   const details = info === undefined ? null : parseAttributes(info);
-  const kind = textOf(details?.get(IFLA_INFO_KIND));
+  const kind = parseStringAttribute(details?.get(IFLA_INFO_KIND));
   const options = details?.get(IFLA_INFO_DATA);
   const port = details?.get(IFLA_INFO_SLAVE_DATA);
   const portOptions = port === undefined ? null : parseAttributes(port, PORT_ATTRIBUTES);
@@ -611,20 +613,20 @@ function parseLink({ body }: NetlinkMessage): Link {
   const mac = attributes.get(IFLA.address);
   return {
     index: body.readInt32LE(4),
-    name: textOf(attributes.get(IFLA.name)),
+    name: parseStringAttribute(attributes.get(IFLA.name)),
     isUp: (body.readUInt32LE(8) & IFF_UP) !== 0,
     hasCarrier: (body.readUInt32LE(8) & IFF_LOWER_UP) !== 0,
     isRunning: (body.readUInt32LE(8) & IFF_RUNNING) !== 0,
     mtu: number(IFLA.mtu),
     mac: mac === undefined ? '' : (mac.toString('hex').match(/../g) ?? []).join(':'),
     master: number(IFLA.master),
-    alias: textOf(attributes.get(IFLA.alias)),
+    alias: parseStringAttribute(attributes.get(IFLA.alias)),
     group: number(IFLA.group),
     kind,
     peerIndex: number(IFLA.link),
     peerNetnsId: attributes.get(IFLA.linkNetnsId)?.readInt32LE(0) ?? null,
     hairpin: portOption(IFLA_BRIDGE_PORT.mode) === 1,
-    getsAllGroups: portOption(IFLA_BRIDGE_PORT.multicastRouter) === PERMANENT_ROUTER,
+    isMulticastRouter: portOption(IFLA_BRIDGE_PORT.multicastRouter) === PERMANENT_ROUTER,
     vxlanPort: kind === 'vxlan' ? vxlanPort(options) : 0,
     remote: remoteOf(kind, options),
     bridge: kind === 'bridge' && options !== undefined ? parseBridge(options) : null,
@@ -668,7 +670,7 @@ function macBytes(mac: number): Uint8Array {
 /**
  * Returns all IP addresses in this network namespace, including those of interfaces that are down.
  */
-export function ownAddresses(family?: Family): Ip[] {
+export function listLocalAddresses(family?: Family): Ip[] {
   const netlink = new RouteNetlink();
   try {
     return netlink.addresses(family).map(({ address }) => address);

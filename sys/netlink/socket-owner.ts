@@ -9,7 +9,7 @@
  */
 import { isIPv4 } from 'node:net';
 import { Errno } from '../libc.js';
-import { failedWith, Netlink } from './netlink.js';
+import { hasErrno, Netlink } from './netlink.js';
 import { NetlinkWriter, NLM_F_ACK, NLM_F_REQUEST } from './netlink-message.js';
 
 const NETLINK_SOCK_DIAG = 4;
@@ -23,7 +23,7 @@ const ID_BYTES = 48;
 const COOKIE_AT = 40;
 const RESPONSE = { state: 1, id: 4, user: 64, inode: 68, bytes: 72 } as const;
 
-export interface TcpEnd {
+export interface TcpEndpoint {
   /** The IP address as a string. */
   readonly address: string;
   readonly port: number;
@@ -34,7 +34,7 @@ export interface TcpEnd {
  * this network namespace has no such socket. A closed socket also yields null, because the kernel
  * would report root as its owner.
  */
-export function ownerOfTcpSocket(local: TcpEnd, remote: TcpEnd): number | null {
+export function ownerOfTcpSocket(local: TcpEndpoint, remote: TcpEndpoint): number | null {
   const [own, far] = [addressBytes(local.address), addressBytes(remote.address)];
   const id = Buffer.alloc(ID_BYTES);
   id.writeUInt16BE(local.port, 0);
@@ -59,7 +59,7 @@ export function ownerOfTcpSocket(local: TcpEnd, remote: TcpEnd): number | null {
     return isListener || isClosed ? null : body.readUInt32LE(RESPONSE.user);
   } catch (error) {
     // The socket does not exist, or the kernel lacks the `tcp_diag` module.
-    if (failedWith(error, Errno.ENOENT)) return null;
+    if (hasErrno(error, Errno.ENOENT)) return null;
     throw error;
   } finally {
     netlink.close();

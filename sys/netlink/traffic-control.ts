@@ -6,7 +6,7 @@
  */
 import { attachTcx, detachTcx, tcxPrograms } from '../bpf/tcx.js';
 import { Errno } from '../libc.js';
-import { failedWith, NETLINK_ROUTE, Netlink } from './netlink.js';
+import { hasErrno, NETLINK_ROUTE, Netlink } from './netlink.js';
 import {
   NetlinkWriter,
   NLM_F_ACK,
@@ -15,7 +15,7 @@ import {
   NLM_F_EXCL,
   NLM_F_REQUEST,
   parseAttributes,
-  textOf,
+  parseStringAttribute,
 } from './netlink-message.js';
 
 const RTM_NEWQDISC = 36;
@@ -153,7 +153,9 @@ function filters(device: number, direction: Direction): AttachedProgram[] {
       if (options === undefined) return [];
       const program = parseAttributes(options);
       const id = program.get(TCA_BPF.id)?.readUInt32LE(0);
-      return id === undefined ? [] : [{ id, name: textOf(program.get(TCA_BPF.name)) }];
+      return id === undefined
+        ? []
+        : [{ id, name: parseStringAttribute(program.get(TCA_BPF.name)) }];
     });
   } finally {
     socket.close();
@@ -167,7 +169,7 @@ function addClsact(socket: Netlink, device: number): void {
   try {
     socket.request(writer.attributeText(TCA_KIND, 'clsact'), 'add clsact');
   } catch (error) {
-    if (!failedWith(error, Errno.EEXIST)) throw error;
+    if (!hasErrno(error, Errno.EEXIST)) throw error;
   }
 }
 

@@ -11,7 +11,7 @@ import type { SocketAddress } from '../../core/socket-address.js';
 import { Errno, errno, libc } from '../libc.js';
 import { Memory, SOCKADDR_BYTES } from '../memory.js';
 import { MSG_DONTWAIT } from '../socket.js';
-import { Senders } from './senders.js';
+import { SenderAddressCache } from './senders.js';
 
 const HEADER_BYTES = 64;
 /** Field offsets in a slot's metadata block. */
@@ -44,7 +44,7 @@ export type DatagramHandler = (
  * Processes a GRO batch before its datagrams are dispatched individually. Returns one mark per
  * datagram.
  */
-export type GroupHandler = (
+export type GroBatchHandler = (
   buffer: Uint8Array,
   offset: number,
   bytes: number,
@@ -57,7 +57,7 @@ export class ReceiveBatch {
   readonly #memory: Memory;
   readonly #metadataOffset: number;
   readonly #data: Memory;
-  readonly #senders = new Senders();
+  readonly #senders = new SenderAddressCache();
 
   /** Creates a receiver. `data` is the receive buffer, of `slots` × SLOT_BYTES bytes. */
   constructor(fd: number, slots: number, data = new Memory(slots * SLOT_BYTES)) {
@@ -79,7 +79,7 @@ export class ReceiveBatch {
    * messages, which is less than the slot count if the socket is drained. On failure, it returns a
    * negative errno other than −EAGAIN or −EINTR.
    */
-  receive(onDatagram: DatagramHandler, onGroup: GroupHandler | null = null): number {
+  receive(onDatagram: DatagramHandler, onGroup: GroBatchHandler | null = null): number {
     const count = libc.recvmmsg(this.#fd, this.#memory.address, this.#slots, MSG_DONTWAIT, 0);
     if (count < 0) {
       const error = errno() || Errno.EAGAIN;
@@ -89,7 +89,7 @@ export class ReceiveBatch {
     return count;
   }
 
-  #dispatch(slot: number, onDatagram: DatagramHandler, onGroup: GroupHandler | null): void {
+  #dispatch(slot: number, onDatagram: DatagramHandler, onGroup: GroBatchHandler | null): void {
     const memory = this.#memory;
     const header = slot * HEADER_BYTES;
     const metadata = this.#metadataOffset + slot * METADATA_BYTES;

@@ -11,12 +11,12 @@
  *                          PKTINFO (32 or 40) if a source is given,        for each piece of memory
  *                          then UDP_SEGMENT (24) for several datagrams
  */
-import type { SocketAddress, Way } from '../../core/socket-address.js';
+import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
 import { Errno, errno, libc } from '../libc.js';
 import { Memory } from '../memory.js';
 import { POLLOUT, PollSet } from '../poll.js';
 import { MSG_DONTWAIT, MSG_NOSIGNAL } from '../socket.js';
-import { RefusedGroups } from './refused-groups.js';
+import { GsoFailureTracker } from './gso-failures.js';
 
 const HEADER_BYTES = 64;
 const SEND_FLAGS = MSG_DONTWAIT | MSG_NOSIGNAL;
@@ -42,7 +42,7 @@ const MAX_MESSAGE_BYTES = 65507;
 const BUFFER_WAIT_MS = 20;
 
 /** Called for each datagram that could not be sent. `tag` is the value that was passed to `add`. */
-export type SendFailureHandler = (tag: number, errorNumber: number, path: Way) => void;
+export type SendFailureHandler = (tag: number, errorNumber: number, path: UnderlayPath) => void;
 
 export interface SendCounters {
   datagrams: number;
@@ -64,7 +64,7 @@ export class SendBatch {
   readonly #writable: PollSet;
   // The queued messages, stored as parallel arrays.
   readonly #tag: Int32Array;
-  readonly #paths: (Way | null)[];
+  readonly #paths: (UnderlayPath | null)[];
   readonly #pieces: Int32Array;
   readonly #segmentBytes: Int32Array;
   readonly #totalBytes: Int32Array;
@@ -75,7 +75,7 @@ export class SendBatch {
   #grouping: boolean;
   /** Tags for which GSO is disabled. BOUNDED by the caller. */
   readonly #single = new Set<number>();
-  readonly #refusedGroups = new RefusedGroups();
+  readonly #refusedGroups = new GsoFailureTracker();
   readonly #nowMs: () => number;
 
   /**
@@ -96,7 +96,7 @@ export class SendBatch {
     this.#writable = new PollSet([-1]);
     this.#writable.watch(0, fd, POLLOUT);
     this.#tag = new Int32Array(slots);
-    this.#paths = new Array<Way | null>(slots).fill(null);
+    this.#paths = new Array<UnderlayPath | null>(slots).fill(null);
     this.#pieces = new Int32Array(slots);
     this.#segmentBytes = new Int32Array(slots);
     this.#totalBytes = new Int32Array(slots);
@@ -106,12 +106,12 @@ export class SendBatch {
   }
 
   /** Disables GSO for all subsequent datagrams. */
-  sendAllSingly(): void {
+  disableGso(): void {
     this.#grouping = false;
   }
 
   /** Disables or re-enables GSO for datagrams with the given tag. */
-  setSingle(tag: number, isSingle: boolean): void {
+  setGsoDisabled(tag: number, isSingle: boolean): void {
     if (isSingle) this.#single.add(tag);
     else this.#single.delete(tag);
   }
@@ -131,7 +131,7 @@ export class SendBatch {
    * @param address The native address of the payload.
    * @param path The underlay path. Datagrams are combined only if they use the same path object.
    */
-  add(address: number, bytes: number, segmentBytes: number, path: Way, tag: number): void {
+  add(address: number, bytes: number, segmentBytes: number, path: UnderlayPath, tag: number): void {
     const grouping =
       this.#grouping &&
       !(this.#single.size > 0 && this.#single.has(tag)) &&
@@ -155,7 +155,7 @@ export class SendBatch {
    * Returns the slot of the most recent message for a destination, or −1 if none is within
    * LOOK_BACK. Appending only to that message preserves datagram order.
    */
-  #findLastMessage(path: Way, tag: number): number {
+  #findLastMessage(path: UnderlayPath, tag: number): number {
     const end = Math.max(0, this.#count - LOOK_BACK);
     for (let slot = this.#count - 1; slot >= end; slot--) {
       if (path === this.#paths[slot] && tag === this.#tag[slot]) return slot;
@@ -177,7 +177,13 @@ export class SendBatch {
   }
 
   /** Queues a new message. */
-  #addMessage(address: number, bytes: number, segmentBytes: number, path: Way, tag: number): void {
+  #addMessage(
+    address: number,
+    bytes: number,
+    segmentBytes: number,
+    path: UnderlayPath,
+    tag: number,
+  ): void {
     const slot = this.#count++;
     this.#tag[slot] = tag;
     this.#paths[slot] = path;
@@ -204,7 +210,7 @@ export class SendBatch {
         continue;
       }
       // The first remaining message failed. Handle it, then continue with the rest.
-      if (this.#isGroup(done)) this.#sendSingly(done, onFailure);
+      if (this.#isGroup(done)) this.#disableUdpGso(done, onFailure);
       else this.#fail(done, -sent, onFailure);
       done++;
     }
@@ -248,7 +254,7 @@ export class SendBatch {
       memory.setWord(metadata + PIECES + 16 * piece, this.#address[at] as number);
       memory.setWord(metadata + PIECES + 16 * piece + 8, this.#bytes[at] as number);
     }
-    const { remote, source } = this.#paths[slot] as Way;
+    const { remote, source } = this.#paths[slot] as UnderlayPath;
     const addressBytes = memory.setSocketAddress(metadata, remote);
     let control = metadata + CONTROL;
     if (source !== null) control += this.#writeSource(control, source);
@@ -314,11 +320,11 @@ export class SendBatch {
    * The error for the whole message is ambiguous: kernels report an oversized segment as EINVAL or
    * EMSGSIZE, and a path without GSO support as EIO.
    */
-  #sendSingly(group: number, onFailure: SendFailureHandler): void {
+  #disableUdpGso(group: number, onFailure: SendFailureHandler): void {
     const segment = this.#segmentBytes[group] as number;
     const slot = this.#limit + MAX_SEGMENTS;
     this.#tag[slot] = this.#tag[group] as number;
-    this.#paths[slot] = this.#paths[group] as Way;
+    this.#paths[slot] = this.#paths[group] as UnderlayPath;
     let refused = 0;
     for (let piece = 0; piece < (this.#pieces[group] as number); piece++) {
       const start = this.#address[group * MAX_SEGMENTS + piece] as number;
@@ -335,11 +341,11 @@ export class SendBatch {
     }
     if (refused > 0) return;
     this.counters.groupRefusals++;
-    this.#refusedGroups.note((this.#paths[group] as Way).remote.ip, this.#nowMs());
+    this.#refusedGroups.record((this.#paths[group] as UnderlayPath).remote.ip, this.#nowMs());
   }
 
   #fail(slot: number, errorNumber: number, onFailure: SendFailureHandler): void {
     this.counters.failures++;
-    onFailure(this.#tag[slot] as number, errorNumber, this.#paths[slot] as Way);
+    onFailure(this.#tag[slot] as number, errorNumber, this.#paths[slot] as UnderlayPath);
   }
 }

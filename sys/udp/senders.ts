@@ -8,7 +8,7 @@ import { AF_INET6 } from '../socket.js';
 
 const SLOT_BITS = 10;
 
-export class Senders {
+export class SenderAddressCache {
   readonly #slots = new Array<SocketAddress | null>(2 ** SLOT_BITS).fill(null);
 
   /**

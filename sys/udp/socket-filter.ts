@@ -2,7 +2,7 @@
  * Attaches classic BPF programs to sockets, either to select a socket within an SO_REUSEPORT group
  * or to filter received packets. Source: socket(7), linux/filter.h, linux/bpf_common.h.
  */
-import { check, libc } from '../libc.js';
+import { checkSyscall, libc } from '../libc.js';
 import { Memory } from '../memory.js';
 import { SO_ATTACH_REUSEPORT_CBPF, SOL_SOCKET } from '../socket.js';
 
@@ -23,7 +23,7 @@ export const Bpf = {
 } as const;
 
 /** `struct sock_filter`: code u16, jump if true u8, jump if false u8, operand u32. */
-export type Instruction = readonly [
+export type ClassicBpfInstruction = readonly [
   code: number,
   jumpTrue: number,
   jumpFalse: number,
@@ -38,7 +38,7 @@ export type Instruction = readonly [
  */
 export function attachSocketFilter(
   fd: number,
-  instructions: readonly Instruction[],
+  instructions: readonly ClassicBpfInstruction[],
   option = SO_ATTACH_REUSEPORT_CBPF,
 ): void {
   const program = new Memory(instructions.length * INSTRUCTION_BYTES);
@@ -54,5 +54,5 @@ export function attachSocketFilter(
   argument.setShort(0, instructions.length);
   argument.setWord(8, program.address);
   const result = libc.setsockopt(fd, SOL_SOCKET, option, argument.address, argument.bytes.length);
-  check(result, 'setsockopt', `attach socket filter (option ${option})`);
+  checkSyscall(result, 'setsockopt', `attach socket filter (option ${option})`);
 }

@@ -6,8 +6,8 @@
 import { totalmem } from 'node:os';
 import { WeaveError } from '../../core/errors.js';
 import { type Family, formatEndpoint, type Ip } from '../../core/ip.js';
-import { SocketAddress, type Way } from '../../core/socket-address.js';
-import { check, Errno, libc, sysError } from '../libc.js';
+import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
+import { checkSyscall, Errno, libc, sysError } from '../libc.js';
 import { Memory, SOCKADDR_BYTES } from '../memory.js';
 import {
   AF_INET,
@@ -25,7 +25,7 @@ import {
   setIntOption,
   trySetIntOption,
 } from '../socket.js';
-import { attachSocketFilter, Bpf, type Instruction } from './socket-filter.js';
+import { attachSocketFilter, Bpf, type ClassicBpfInstruction } from './socket-filter.js';
 
 const IPPROTO_UDP = 17;
 const IPPROTO_IPV6 = 41;
@@ -74,7 +74,7 @@ export interface UdpPairOptions {
 }
 
 /** A reuseport program that steers all datagrams to the `plain` socket, which is bound first. */
-const TO_PLAIN: readonly Instruction[] = [[Bpf.returnConstant, 0, 0, 0]];
+const TO_PLAIN: readonly ClassicBpfInstruction[] = [[Bpf.returnConstant, 0, 0, 0]];
 
 export class UdpPair {
   readonly family: Family;
@@ -140,7 +140,7 @@ function openSocket(
 ): number {
   const { domain, level, mtuDiscover } = OPTIONS[family];
   const kind = SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC;
-  const fd = check(libc.socket(domain, kind, 0), 'socket', 'UDP');
+  const fd = checkSyscall(libc.socket(domain, kind, 0), 'socket', 'UDP');
   fds.push(fd);
   if (family === 6) setIntOption(fd, IPPROTO_IPV6, IPV6_V6ONLY, 1);
   setIntOption(fd, level, mtuDiscover, discovery);
@@ -170,7 +170,10 @@ function bind(fd: number, to: SocketAddress): void {
 function localAddress(fd: number): SocketAddress {
   const memory = new Memory(SOCKADDR_BYTES + 4);
   memory.setInt(SOCKADDR_BYTES, SOCKADDR_BYTES);
-  check(libc.getsockname(fd, memory.address, memory.address + SOCKADDR_BYTES), 'getsockname');
+  checkSyscall(
+    libc.getsockname(fd, memory.address, memory.address + SOCKADDR_BYTES),
+    'getsockname',
+  );
   return memory.getSocketAddress(0);
 }
 
@@ -181,18 +184,18 @@ function withRoute<T>(
   query: (fd: number) => T,
 ): T {
   const { domain, level, mtuDiscover } = OPTIONS[remote.family];
-  const fd = check(libc.socket(domain, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'UDP');
+  const fd = checkSyscall(libc.socket(domain, SOCK_DGRAM | SOCK_CLOEXEC, 0), 'socket', 'UDP');
   try {
     const address = new Memory(SOCKADDR_BYTES);
     if (source !== null) {
       const length = address.setSocketAddress(0, source);
-      check(libc.bind(fd, address.address, length), 'bind', 'route query');
+      checkSyscall(libc.bind(fd, address.address, length), 'bind', 'route query');
     } else if (remote.family === 6) {
       setIntOption(fd, IPPROTO_IPV6, IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC);
     }
     setIntOption(fd, level, mtuDiscover, PMTUDISC_DO);
     const length = address.setSocketAddress(0, remote);
-    check(libc.connect(fd, address.address, length), 'connect', 'route query');
+    checkSyscall(libc.connect(fd, address.address, length), 'connect', 'route query');
     return query(fd);
   } finally {
     libc.close(fd);
@@ -203,7 +206,7 @@ function withRoute<T>(
  * Returns the kernel's path MTU to a destination, as an IP packet size in bytes.
  * @throws {SysError} `ENETUNREACH` if there is no route.
  */
-export function pathMtu({ remote, source }: Way): number {
+export function pathMtu({ remote, source }: UnderlayPath): number {
   const { level, mtu } = OPTIONS[remote.family];
   return withRoute(remote, source, (fd) => getIntOption(fd, level, mtu));
 }

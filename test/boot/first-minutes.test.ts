@@ -23,7 +23,7 @@ import { newReleaseKey } from '../support/release-key.js';
 import { requireTool } from '../support/requirements.js';
 import { runOk } from '../support/shell.js';
 import { projectRoot } from '../support/vectors.js';
-import { patient, waitFor } from '../support/wait.js';
+import { generousTimeoutMs, waitFor } from '../support/wait.js';
 
 const DEADLINE_MS = 30_000;
 const NAME_PROPAGATION_MS = 3_000;
@@ -188,7 +188,7 @@ test('two new servers install, join and reach each other, including after a rebo
     );
   }
   const pauseMs = endStream();
-  assert.ok(pauseMs < patient(5_000), `the stream stood still for ${pauseMs} ms`);
+  assert.ok(pauseMs < generousTimeoutMs(5_000), `the stream stood still for ${pauseMs} ms`);
   console.log(`${newcomer.protocol}
 Both answer by name ${seconds} s after they have booted.
 A TCP stream pauses for ${pauseMs.toFixed(0)} ms at most while both hosts are updated.`);

@@ -10,15 +10,18 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
-import { type ApiCall, ApiClient } from '../../kubernetes/client/client.js';
+import { type KubernetesApiRequest, KubernetesClient } from '../../kubernetes/client/client.js';
 import {
   connectedCondition,
-  refusedCondition,
+  notConnectedCondition,
 } from '../../kubernetes/client/second-network-annotation.js';
 import { ClusterApi } from '../../kubernetes/node/cluster-api.js';
 import { NodePods } from '../../kubernetes/second-network/node-pods.js';
 import { PodApi } from '../../kubernetes/second-network/pod-api.js';
-import { type ServiceSlice, slicesOf } from '../../kubernetes/second-network/service-slices.js';
+import {
+  buildEndpointSlices,
+  type ServiceSlice,
+} from '../../kubernetes/second-network/service-slices.js';
 import { SliceWriter } from '../../kubernetes/second-network/slice-writer.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { requirePrograms } from '../support/cluster/programs.js';
@@ -47,17 +50,17 @@ const isWrite = (right: string): boolean => !/^(get|list|watch) /.test(right);
 class Account {
   /** The successful API calls so far, as verb and resource, for example `patch nodes/status`. */
   readonly written = new Set<string>();
-  readonly client: ApiClient;
+  readonly client: KubernetesClient;
 
   constructor(server: string, folder: string, token: string, ca: string) {
     mkdirSync(folder);
     writeFileSync(join(folder, 'token'), token);
     writeFileSync(join(folder, 'ca.crt'), ca);
-    this.client = new ApiClient({ KUBE_API: server, KUBE_CREDENTIALS: folder });
+    this.client = new KubernetesClient({ KUBE_API: server, KUBE_CREDENTIALS: folder });
     const json = this.client.json.bind(this.client);
-    this.client.json = async (call: ApiCall): Promise<unknown> => {
+    this.client.json = async (call: KubernetesApiRequest): Promise<unknown> => {
       const value = await json(call);
-      const [verb = '', resource = ''] = call.right.split(' ');
+      const [verb = '', resource = ''] = call.permission.split(' ');
       this.written.add(`${verb} ${resource.replace(/^(secrets|configmaps)\/.*/, '$1')}`);
       // A server-side apply that creates an object needs the create permission as well as patch.
       if (call.body?.type.includes('apply-patch')) this.written.add(`create ${resource}`);
@@ -146,7 +149,7 @@ test('a router has exactly the API write permissions that it needs, limited to i
   const programs = requirePrograms(t);
   if (programs === null) return;
   const lab = Lab.forTest(t);
-  await lab.explain(t, async () => {
+  await lab.withLogsOnFailure(t, async () => {
     const cluster = await Cluster.start(lab, programs, { nodes: 0 });
     // Connect the test process to the cluster network so that it can reach the API server.
     const ends = `link add test master br0 up type veth peer name api netns ${process.pid}`;
@@ -212,20 +215,26 @@ test('a router has exactly the API write permissions that it needs, limited to i
     const foreignWriter = new SliceWriter(other.client, 'node-2');
     const foreignNode = await foreignWriter.node();
     const slices = (...members: ReturnType<typeof connected>[]): ServiceSlice[] =>
-      slicesOf(services, members, node);
+      buildEndpointSlices(services, members, node);
     const [slice] = slices(connected('mine', '10.32.0.5')) as [ServiceSlice];
-    const foreign = slicesOf(services, [connected('foreign', '10.32.0.9')], foreignNode);
+    const foreign = buildEndpointSlices(services, [connected('foreign', '10.32.0.9')], foreignNode);
     await foreignWriter.write(foreign);
     /** Applies an EndpointSlice directly, bypassing the checks in SliceWriter. */
     const write = async (value: object, name = slice.metadata.name): Promise<unknown> => {
       const path = `/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/${name}`;
       const query = new URLSearchParams({ fieldManager: 'weave-net', force: 'true' });
       const body = { type: 'application/apply-patch+yaml', value };
-      return own.client.json({ method: 'PATCH', path, query, body, right: 'patch endpointslices' });
+      return own.client.json({
+        method: 'PATCH',
+        path,
+        query,
+        body,
+        permission: 'patch endpointslices',
+      });
     };
     const remove = (name: string): Promise<unknown> => {
       const path = `/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/${name}`;
-      return own.client.json({ method: 'DELETE', path, right: 'delete endpointslices' });
+      return own.client.json({ method: 'DELETE', path, permission: 'delete endpointslices' });
     };
     const foreignName = foreign[0]?.metadata.name ?? '';
     const labels = { ...slice.metadata.labels, 'endpointslice.kubernetes.io/managed-by': 'x' };
@@ -240,7 +249,7 @@ test('a router has exactly the API write permissions that it needs, limited to i
         () => remove(foreignName),
       ],
       writes: [
-        () => conditions.setCondition(find('mine'), refusedCondition('no address')),
+        () => conditions.setCondition(find('mine'), notConnectedCondition('no address')),
         () => conditions.setCondition(find('mine'), connectedCondition([])),
         () => conditions.addEvent(find('mine'), 'Normal', 'NetworkLate', 'a test'),
         ...[connected('mine', '10.32.0.5'), connected('mine', '10.32.0.6', 'fd00::1')].map(

@@ -13,8 +13,8 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, type TestContext, test } from 'node:test';
 import {
-  interfacesIn,
   type PodInterface,
+  parsePodInterfaces,
 } from '../../kubernetes/client/second-network-annotation.js';
 import { Cluster, isReady, manifestText, type PodView } from '../support/cluster/cluster.js';
 import { BUSYBOX_IMAGE } from '../support/cluster/images.js';
@@ -24,14 +24,14 @@ import {
   installMultus,
   installOtherNetwork,
   removeMultus,
-  tracesOfOthers,
+  snapshotThirdPartyState,
 } from '../support/cluster/other-network.js';
 import { findProgram, requirePrograms } from '../support/cluster/programs.js';
 import { Host } from '../support/lab/host.js';
 import { Lab } from '../support/lab/lab.js';
 import { WholeHost } from '../support/lab/whole-host.js';
 import { requireTun } from '../support/requirements.js';
-import type { Listened } from '../support/traffic/group-stream.js';
+import type { MulticastStats } from '../support/traffic/group-stream.js';
 import { projectRoot } from '../support/vectors.js';
 import { waitFor } from '../support/wait.js';
 
@@ -63,7 +63,7 @@ function step(name: string, body: (fixture: Fixture, t: TestContext) => Promise<
     if (fixture === null && lab !== null) throw new Error('the cluster did not start');
     const activeLab = lab ?? new Lab();
     lab = activeLab;
-    await activeLab.explain(t, async () => {
+    await activeLab.withLogsOnFailure(t, async () => {
       if (fixture === null) {
         const cluster = await Cluster.start(activeLab, programs, {
           nodes: 3,
@@ -121,7 +121,7 @@ async function podsReady(
 }
 
 function net1Of(view: PodView | undefined): PodInterface {
-  const [found] = interfacesIn(view?.status.conditions ?? []);
+  const [found] = parsePodInterfaces(view?.status.conditions ?? []);
   return found ?? assert.fail(`no interface in the status of ${view?.metadata.name}`);
 }
 
@@ -162,7 +162,7 @@ const weave = async (
 async function snapshotNode({ cluster }: Fixture, node: ClusterNode): Promise<string> {
   const path = '{.spec.taints} {range .status.conditions[*]}{.type}={.status} {end}';
   const object = await cluster.kubectlOk('get', 'node', node.name, '-o', `jsonpath=${path}`);
-  return `${object}\n${await tracesOfOthers(node)}`;
+  return `${object}\n${await snapshotThirdPartyState(node)}`;
 }
 
 async function expectUntouched(current: Fixture): Promise<void> {
@@ -237,7 +237,7 @@ step('annotated pods have an encrypted overlay interface when they start', async
   // Send to a multicast group without selecting an interface.
   const listening = inPod(second, '198.18.7.7', ['listen', '239.7.7.7', '7777', '4000']);
   void inPod(first, a.ips[0] ?? '', ['scatter', '239.7.7.7', '7777', '1500', 'x']);
-  const heard = JSON.parse(await listening) as Listened;
+  const heard = JSON.parse(await listening) as MulticastStats;
   assert.ok(heard.datagrams > 100, JSON.stringify(heard));
 });
 

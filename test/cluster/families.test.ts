@@ -11,21 +11,21 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { bitsOf, type Family, familyOf, type Ip, parseIp } from '../../core/ip.js';
+import { addressBits, type Family, type Ip, ipFamily, parseIp } from '../../core/ip.js';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.js';
 import { buildProgramImage } from '../support/cluster/images.js';
 import type { ClusterNode } from '../support/cluster/node.js';
 import { findProgram, requirePrograms } from '../support/cluster/programs.js';
 import {
-  ask,
+  type CommandRunner,
   inPod,
-  type Place,
+  queryWebServer,
   readyPods,
   serveCommand,
-  serviceOf,
   WEB_PORT,
   webPod,
+  webService,
 } from '../support/cluster/web.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
@@ -47,7 +47,7 @@ interface Addresses {
 
 interface Fixture {
   readonly cluster: Cluster;
-  readonly places: Readonly<Record<'a' | 'near' | 'far' | 'node-1' | 'outside', Place>>;
+  readonly places: Readonly<Record<'a' | 'near' | 'far' | 'node-1' | 'outside', CommandRunner>>;
   readonly families: readonly Addresses[];
 }
 
@@ -60,7 +60,7 @@ async function start(lab: Lab, cluster: Cluster): Promise<Fixture> {
   await cluster.apply([
     ...[webPod('a', first), webPod('near', first), webPod('far', second, { hostPort: HOST_PORT })],
     webPod('host', second, { hostNetworkPort: HOST_NETWORK_PORT }),
-    ...[serviceOf('a', dual), serviceOf('far', { ...dual, type: 'NodePort', ports })],
+    ...[webService('a', dual), webService('far', { ...dual, type: 'NodePort', ports })],
   ]);
   cluster.start(['sh', '-c', serveCommand('outside', join(lab.folder, 'outside'))], 'outside');
   const pods = await readyPods(cluster, ['a', 'near', 'far', 'host']);
@@ -74,7 +74,7 @@ async function start(lab: Lab, cluster: Cluster): Promise<Fixture> {
     const pod = (name: string): Ip => parseIp(pods.get(name)?.status.podIPs?.[index]?.ip ?? '');
     const service = (name: string): Ip => parseIp(services.get(name)?.[index] ?? '');
     return {
-      family: familyOf(outside),
+      family: ipFamily(outside),
       outside,
       pods: { a: pod('a'), near: pod('near'), far: pod('far') },
       services: { a: service('a'), far: service('far') },
@@ -82,7 +82,7 @@ async function start(lab: Lab, cluster: Cluster): Promise<Fixture> {
     };
   });
   for (const { family, pods } of families) {
-    for (const ip of Object.values(pods)) assert.equal(familyOf(ip), family);
+    for (const ip of Object.values(pods)) assert.equal(ipFamily(ip), family);
   }
   const places = {
     a: inPod(cluster, 'a'),
@@ -131,7 +131,7 @@ async function checkConnections({ places, families }: Fixture): Promise<void> {
   const wrong: string[] = [];
   for (const addresses of families) {
     for (const [from, to, port, by, client] of connections(addresses)) {
-      const answer = await ask(places[from], to, port);
+      const answer = await queryWebServer(places[from], to, port);
       if (answer.by === by && (client === null || answer.client === client)) continue;
       const expected = client === null ? by : `${by}, which sees ${client}`;
       const got = answer.by === '' ? 'nobody' : `${answer.by}, which sees ${answer.client}`;
@@ -148,7 +148,7 @@ const policy = (name: string, spec: object): object => ({
   spec,
 });
 const selecting = (app: string): object => ({ podSelector: { matchLabels: { app } } });
-const block = (ip: Ip): object => ({ ipBlock: { cidr: `${ip}/${bitsOf(ip)}` } });
+const block = (ip: Ip): object => ({ ipBlock: { cidr: `${ip}/${addressBits(ip)}` } });
 
 /**
  * Returns the sources and address families that can reach the pod `far`, for example `a/4 a/6
@@ -158,7 +158,7 @@ async function whoReachesFar({ places, families }: Fixture): Promise<string> {
   const who: string[] = [];
   for (const from of ['a', 'near', 'node-1'] as const) {
     for (const { family, pods } of families) {
-      const { by } = await ask(places[from], pods.far, WEB_PORT);
+      const { by } = await queryWebServer(places[from], pods.far, WEB_PORT);
       if (by === 'far') who.push(`${from}/${family}`);
     }
   }
@@ -222,7 +222,7 @@ async function checkCluster(t: TestContext, families: readonly Family[]): Promis
   if (programs === null || !requireTun(t)) return;
   const coredns = findProgram('coredns');
   const lab = Lab.forTest(t);
-  await lab.explain(t, async () => {
+  await lab.withLogsOnFailure(t, async () => {
     const images = (folder: string): readonly string[] =>
       coredns === null ? [] : [buildProgramImage(folder, coredns, [COREDNS_IMAGE])];
     const fixture = await start(

@@ -16,8 +16,15 @@ import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.js';
 import { buildProgramImage } from '../support/cluster/images.js';
 import type { ClusterNode } from '../support/cluster/node.js';
 import { findProgram, requirePrograms } from '../support/cluster/programs.js';
-import { ask, inPod, readyPods, serviceOf, WEB_PORT, webPod } from '../support/cluster/web.js';
-import { rollOutWrong } from '../support/cluster/wrong-rollout.js';
+import {
+  inPod,
+  queryWebServer,
+  readyPods,
+  WEB_PORT,
+  webPod,
+  webService,
+} from '../support/cluster/web.js';
+import { rollOutInvalidSetting } from '../support/cluster/wrong-rollout.js';
 import { WRONG_SETTINGS } from '../support/cluster/wrong-settings.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
@@ -61,7 +68,7 @@ function step(
     if (fixture === null && lab !== null) throw new Error('the cluster did not start');
     const activeLab = lab ?? new Lab();
     lab = activeLab;
-    await activeLab.explain(t, async () => {
+    await activeLab.withLogsOnFailure(t, async () => {
       if (fixture === null) {
         const images = (folder: string): readonly string[] =>
           coredns === null ? [] : [buildProgramImage(folder, coredns, [COREDNS_IMAGE])];
@@ -112,7 +119,7 @@ async function askFrom(
   address: string,
   port?: number,
 ): Promise<string> {
-  return (await ask(inPod(cluster, pod), address, port)).by;
+  return (await queryWebServer(inPod(cluster, pod), address, port)).by;
 }
 
 /** Returns the zombie processes whose parent is a Weave Net process, as `NAME of PARENT`. */
@@ -156,7 +163,7 @@ step(
     };
     await cluster.apply([
       ...[webPod('a', first), webPod('b', second), webPod('alone', first), webPod('for-b', first)],
-      ...[serviceOf('b'), serviceOf('alone'), serviceOf('for-b'), isolation, forB],
+      ...[webService('b'), webService('alone'), webService('for-b'), isolation, forB],
     ]);
     const pods = await readyPods(cluster, ['a', 'b', 'alone', 'for-b']);
     const reach = (from: string, to: string): Promise<string> =>
@@ -185,7 +192,7 @@ step('a service with externalTrafficPolicy Local preserves the client address', 
   const spec = { type: 'NodePort', externalTrafficPolicy: 'Local', selector: { app: 'b' }, ports };
   await cluster.apply([{ apiVersion: 'v1', kind: 'Service', metadata: { name: 'door' }, spec }]);
   const answer = await waitFor('a response from the NodePort service', LIMIT_MS, async () => {
-    const answer = await ask((argv) => cluster.run(argv), second.address, 30080);
+    const answer = await queryWebServer((argv) => cluster.run(argv), second.address, 30080);
     return answer.by === 'b' && answer;
   });
   assert.equal(answer.client, cluster.address);
@@ -254,7 +261,7 @@ step(
   async ({ cluster }) => {
     const setting = WRONG_SETTINGS['IPALLOC_RANGE'];
     assert.ok(typeof setting === 'object');
-    await rollOutWrong(cluster, setting);
+    await rollOutInvalidSetting(cluster, setting);
   },
 );
 
@@ -264,7 +271,7 @@ step(
     const { cluster, first, second } = current;
     const address = (await readyPods(cluster, ['alone'])).get('alone')?.status.podIP ?? '';
     const reaches = async (node: ClusterNode): Promise<boolean> =>
-      (await ask((argv) => node.exec(argv), address, WEB_PORT)).by === 'alone';
+      (await queryWebServer((argv) => node.exec(argv), address, WEB_PORT)).by === 'alone';
     assert.ok(await reaches(first), 'its own node');
     assert.ok(!(await reaches(second)));
     const ipBlock = { cidr: `${second.address}/32` };

@@ -127,7 +127,7 @@ test('a Weave Net 2 cluster can be migrated node by node and rolled back', async
     return;
   }
   const lab = Lab.forTest(t);
-  await lab.explain(t, async () => {
+  await lab.withLogsOnFailure(t, async () => {
     const cluster = await Cluster.start(lab, programs, { nodes: 2 });
     const [first, second] = cluster.nodes as [ClusterNode, ClusterNode];
     const legacy = legacyDaemonSet(

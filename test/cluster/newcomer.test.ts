@@ -13,9 +13,9 @@ import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
 import { CHART, Cluster } from '../support/cluster/cluster.js';
 import { findProgram, requirePrograms } from '../support/cluster/programs.js';
-import { rollOutWrong } from '../support/cluster/wrong-rollout.js';
+import { rollOutInvalidSetting } from '../support/cluster/wrong-rollout.js';
 import {
-  type Mistake,
+  type Misconfiguration,
   type PodSpec,
   WRONG_SETTINGS,
   type WrongSetting,
@@ -31,20 +31,20 @@ let lab: Lab | null = null;
 let cluster: Cluster | null = null;
 after(() => lab?.close());
 
-function rollsOut(name: string, setting: Mistake): void {
+function rollsOut(name: string, setting: Misconfiguration): void {
   test(`rolling out an invalid ${name} setting does not disrupt the cluster`, async (t) => {
     const programs = requirePrograms(t);
     if (programs === null || !requireTun(t)) return;
     if (findProgram('helm') === null) return t.skip('requires helm');
     lab ??= new Lab();
     const activeLab = lab;
-    await activeLab.explain(t, async () => {
+    await activeLab.withLogsOnFailure(t, async () => {
       if (cluster === null) {
         cluster = await Cluster.start(activeLab, programs, { nodes: 3, smallDisks: true });
         await cluster.helmOk('install', CHART, '--set', 'env.EXTRA_ARGS=--cipher=aes-256-gcm');
         await cluster.waitRollout();
       }
-      const { reached, quietMs, pauseMs, reason } = await rollOutWrong(cluster, setting);
+      const { reached, quietMs, pauseMs, reason } = await rollOutInvalidSetting(cluster, setting);
       t.diagnostic(`| ${name} | ${reached.length} | ${quietMs} | ${pauseMs} | ${reason} |`);
     });
   });

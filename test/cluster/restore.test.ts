@@ -12,7 +12,7 @@ import { test } from 'node:test';
 import { Cluster, manifestText } from '../support/cluster/cluster.js';
 import type { ClusterNode } from '../support/cluster/node.js';
 import { requirePrograms } from '../support/cluster/programs.js';
-import { ask, inPod, readyPods, WEB_PORT, webPod } from '../support/cluster/web.js';
+import { inPod, queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.js';
 import { Lab } from '../support/lab/lab.js';
 import { requireTun } from '../support/requirements.js';
 import { waitFor } from '../support/wait.js';
@@ -32,7 +32,7 @@ test('a network policy stops applying when etcd is restored from a backup that p
   if (programs === null || !requireTun(t)) return;
   const lab = new Lab();
   t.after(() => lab.close());
-  await lab.explain(t, async () => {
+  await lab.withLogsOnFailure(t, async () => {
     const cluster = await Cluster.start(lab, programs, { nodes: 1 });
     const [node] = cluster.nodes as [ClusterNode];
     await cluster.apply(manifestText('base/weave-net.yaml'));
@@ -42,8 +42,8 @@ test('a network policy stops applying when etcd is restored from a backup that p
     const address = pods.get('server')?.status.podIP ?? '';
     const client = inPod(cluster, 'client');
     const isOpen = async (): Promise<boolean> => {
-      assert.equal((await ask(client, '127.0.0.1', WEB_PORT)).by, 'client');
-      return (await ask(client, address, WEB_PORT)).by === 'server';
+      assert.equal((await queryWebServer(client, '127.0.0.1', WEB_PORT)).by, 'client');
+      return (await queryWebServer(client, address, WEB_PORT)).by === 'server';
     };
     const version = async (): Promise<number> => {
       const list = await cluster.kubectlOk('get', '--raw', '/api/v1/configmaps?limit=1');

@@ -56,7 +56,7 @@ async function checkNetwork(t: TestContext, families: readonly Family[]): Promis
   }
   const lab = new Lab();
   try {
-    await lab.explain(t, async () => {
+    await lab.withLogsOnFailure(t, async () => {
       const cluster = await Cluster.start(lab, programs, {
         nodes: 2,
         families,

@@ -13,7 +13,7 @@ import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import dnsPacket from 'dns-packet';
 import { withNetns } from '../../sys/netns.js';
-import { e2e, e2eOnOneStage, PASSWORD, startMesh, waitFullMesh } from '../support/e2e.js';
+import { e2e, e2eWithSharedFixture, PASSWORD, startMesh, waitFullMesh } from '../support/e2e.js';
 import type { Host } from '../support/lab/host.js';
 import { WEAVE } from '../support/lab/host.js';
 import type { Lab } from '../support/lab/lab.js';
@@ -104,75 +104,79 @@ e2e('the kernel forwards unencrypted traffic, even with a router killed', [], as
   await expectEcho(pair);
 });
 
-e2eOnOneStage('two hosts with a password', (lab) => startPair(lab, [DNS_ON_LOOPBACK], PASSWORD), {
-  'IPAM allocates distinct addresses from the range, and refuses one that is in use': async (
-    pair,
-  ) => {
-    const [web, db] = pair.workloads;
-    for (const { ipv4 } of [web, db]) assert.match(ipv4, /^10\.36\.0\.\d+$/);
-    assert.notEqual(web.ipv4, db.ipv4);
-    const duplicate = Workload.attach(pair.hosts[0], 'duplicate', `${db.ipv4}/24`);
-    await assert.rejects(duplicate, new RegExp(db.ipv4));
-    await expectEcho(pair);
-  },
+e2eWithSharedFixture(
+  'two hosts with a password',
+  (lab) => startPair(lab, [DNS_ON_LOOPBACK], PASSWORD),
+  {
+    'IPAM allocates distinct addresses from the range, and refuses one that is in use': async (
+      pair,
+    ) => {
+      const [web, db] = pair.workloads;
+      for (const { ipv4 } of [web, db]) assert.match(ipv4, /^10\.36\.0\.\d+$/);
+      assert.notEqual(web.ipv4, db.ipv4);
+      const duplicate = Workload.attach(pair.hosts[0], 'duplicate', `${db.ipv4}/24`);
+      await assert.rejects(duplicate, new RegExp(db.ipv4));
+      await expectEcho(pair);
+    },
 
-  'DNS resolves the workloads of the other host, until they are detached': async (pair) => {
-    const [h1, h2] = pair.hosts;
-    const [web, db] = pair.workloads;
-    await expectAnswers(h1, 'db.weave.local', [db.ipv4]);
-    await expectAnswers(h2, 'web.weave.local', [web.ipv4]);
-    const reverseName = `${db.ipv4.split('.').reverse().join('.')}.in-addr.arpa`;
-    assert.deepEqual(await resolve(h1, reverseName, 'PTR'), ['db.weave.local']);
-    const cache = await Workload.join(h2, 'cache', '--name', 'cache');
-    await expectAnswers(h1, 'cache.weave.local', [cache.address]);
-    await h2.weaveOk('detach', cache.netns);
-    await expectAnswers(h1, 'cache.weave.local', []);
-  },
+    'DNS resolves the workloads of the other host, until they are detached': async (pair) => {
+      const [h1, h2] = pair.hosts;
+      const [web, db] = pair.workloads;
+      await expectAnswers(h1, 'db.weave.local', [db.ipv4]);
+      await expectAnswers(h2, 'web.weave.local', [web.ipv4]);
+      const reverseName = `${db.ipv4.split('.').reverse().join('.')}.in-addr.arpa`;
+      assert.deepEqual(await resolve(h1, reverseName, 'PTR'), ['db.weave.local']);
+      const cache = await Workload.join(h2, 'cache', '--name', 'cache');
+      await expectAnswers(h1, 'cache.weave.local', [cache.address]);
+      await h2.weaveOk('detach', cache.netns);
+      await expectAnswers(h1, 'cache.weave.local', []);
+    },
 
-  '`weave --local status` reports the connection and the services': async ({ hosts }, lab) => {
-    const argv = [process.execPath, WEAVE, '--local', 'status'];
-    const env = { WEAVE_SOCKET: hosts[0].socketPath };
-    const { code, stdout, stderr } = await lab.exec(hosts[0].netns, argv, { env });
-    assert.equal(code, 0, stderr);
-    assert.match(stdout, /Encryption: enabled/);
-    assert.match(stdout, /Connections: 1 \(1 established\)/);
-    assert.match(stdout, /Peers: 2 \(with 2 established connections\)/);
-    assert.match(stdout, /Range: 10\.36\.0\.0\/24/);
-    assert.match(stdout, /Domain: weave\.local\./);
-  },
+    '`weave --local status` reports the connection and the services': async ({ hosts }, lab) => {
+      const argv = [process.execPath, WEAVE, '--local', 'status'];
+      const env = { WEAVE_SOCKET: hosts[0].socketPath };
+      const { code, stdout, stderr } = await lab.exec(hosts[0].netns, argv, { env });
+      assert.equal(code, 0, stderr);
+      assert.match(stdout, /Encryption: enabled/);
+      assert.match(stdout, /Connections: 1 \(1 established\)/);
+      assert.match(stdout, /Peers: 2 \(with 2 established connections\)/);
+      assert.match(stdout, /Range: 10\.36\.0\.0\/24/);
+      assert.match(stdout, /Domain: weave\.local\./);
+    },
 
-  'the metrics count the connection and the addresses': async ({ hosts }) => {
-    const { status, body } = await hosts[0].api('GET', '/metrics');
-    assert.equal(status, 200);
-    assert.match(body, /^weave_connections\{[^}]*state="established"[^}]*\} 1$/m);
-    assert.match(body, /^weave_max_ips 256$/m);
-    assert.match(body, /^weave_ips\{state="local-used"\} 1$/m);
-  },
+    'the metrics count the connection and the addresses': async ({ hosts }) => {
+      const { status, body } = await hosts[0].api('GET', '/metrics');
+      assert.equal(status, 200);
+      assert.match(body, /^weave_connections\{[^}]*state="established"[^}]*\} 1$/m);
+      assert.match(body, /^weave_max_ips 256$/m);
+      assert.match(body, /^weave_ips\{state="local-used"\} 1$/m);
+    },
 
-  'a router that was killed recovers its peer, addresses and names': async (pair) => {
-    const [h1, h2] = pair.hosts;
-    await h2.stopRouter('SIGKILL');
-    const args = [...ROUTER_ARGS, DNS_ON_LOOPBACK];
-    await h2.startRouter({ args, password: PASSWORD, peers: [h1.address] });
-    await waitFullMesh(pair.hosts);
-    await expectEcho(pair);
-    await expectAnswers(h1, 'db.weave.local', [pair.workloads[1].ipv4]);
-    const added = await Workload.join(h2, 'added');
-    assert.ok(pair.workloads.every(({ ipv4 }) => ipv4 !== added.address));
+    'a router that was killed recovers its peer, addresses and names': async (pair) => {
+      const [h1, h2] = pair.hosts;
+      await h2.stopRouter('SIGKILL');
+      const args = [...ROUTER_ARGS, DNS_ON_LOOPBACK];
+      await h2.startRouter({ args, password: PASSWORD, peers: [h1.address] });
+      await waitFullMesh(pair.hosts);
+      await expectEcho(pair);
+      await expectAnswers(h1, 'db.weave.local', [pair.workloads[1].ipv4]);
+      const added = await Workload.join(h2, 'added');
+      assert.ok(pair.workloads.every(({ ipv4 }) => ipv4 !== added.address));
+    },
   },
-});
+);
 
 e2e('the CNI plugin connects pods, and a NetworkPolicy isolates them', [], async (lab) => {
   const cluster = await PolicyRouters.start(lab, ['--expect-npc', '--no-dns']);
   const client = await cluster.addPod('client', 0);
   const server = await cluster.addPod('server', 1);
-  await cluster.becomes(client, server, { 80: true, 81: true });
+  await cluster.waitForReachability(client, server, { 80: true, 81: true });
   const from = [{ podSelector: { matchLabels: { app: 'client' } } }];
   const ports = [{ protocol: 'UDP', port: 80 }];
   const policy = cluster.isolate('server', { ingress: [{ from, ports }] });
-  await cluster.becomes(client, server, { 80: true, 81: false });
+  await cluster.waitForReachability(client, server, { 80: true, 81: false });
   cluster.remove('networkpolicies', policy);
-  await cluster.becomes(client, server, { 80: true, 81: true });
+  await cluster.waitForReachability(client, server, { 80: true, 81: true });
   await cluster.detachOnly(server, 1);
   assert.notEqual((await lab.exec(server.pod.netns, ['ip', 'link', 'show', 'eth0'])).code, 0);
 });

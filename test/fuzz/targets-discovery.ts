@@ -3,7 +3,7 @@ import { concatBytes } from '../../core/bytes.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { AddressReclaim } from '../../kubernetes/node/address-reclaim.js';
-import { writeRecord } from '../../kubernetes/node/cluster-record.js';
+import { encodeClusterRecord } from '../../kubernetes/node/cluster-record.js';
 import { announcementKey, encodeAnnouncement } from '../../mesh/lan/lan-announcement.js';
 import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
@@ -35,11 +35,11 @@ function fuzzAnnouncement(input: Uint8Array): void {
 
 const PEERS = 'kube-peers.weave.works/peers';
 const self = { peer: '7a:00:00:00:00:0a', node: 'node-a' };
-const record = writeRecord(
+const record = encodeClusterRecord(
   {},
   {
     peers: [self, { peer: '7a:00:00:00:00:0b', node: 'node-b' }],
-    takers: new Map([['7a:00:00:00:00:0b', self.peer]]),
+    reclaimers: new Map([['7a:00:00:00:00:0b', self.peer]]),
     former: new Map([['7a:00:00:00:00:0c', 'node-c']]),
     isEncrypted: true,
   },

@@ -4,23 +4,28 @@ import { decode, encode } from 'dns-packet';
 import { DecodeError } from '../../core/errors.js';
 import { parseCidr } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { encodeAnswer, errorContent, judge, limitOf } from '../../dns/encode-answer.js';
-import { addressCodec } from '../../dns/legacy/gossip-codec.js';
-import { NamesNews } from '../../dns/legacy/name-channel.js';
-import { decodeNames, encodeNames } from '../../dns/name-pages.js';
-import { Names } from '../../dns/names.js';
-import { isServerAddress, nameServersOf } from '../../dns/resolv-conf.js';
+import {
+  classifyDnsQuery,
+  encodeAnswer,
+  errorResponseContent,
+  maxResponseBytes,
+} from '../../dns/encode-answer.js';
+import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
+import { NameGossipUpdate } from '../../dns/legacy/name-channel.js';
+import { decodeNames, encodeNames } from '../../dns/name-records.js';
+import { NameRegistry } from '../../dns/names.js';
+import { isServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
 import { Zone } from '../../dns/zone-answers.js';
-import { decodePage } from '../../host/lan-gateway/route-service.js';
-import { decodeRecords, encodeRecords } from '../../policy/allow/shared-rules.js';
+import { decodeRouteRecord } from '../../host/lan-gateway/route-service.js';
+import { decodeRuleRecords, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 
 const SELF = 1 as PeerName;
 
 /** Creates a name table. `isGone` reports whether peer 11 has left the mesh. */
-function newNames(isGone: () => boolean = () => false): Names {
-  return new Names(
+function newNames(isGone: () => boolean = () => false): NameRegistry {
+  return new NameRegistry(
     { localPeer: SELF, domain: 'weave.local.' },
     {
       clock: { nowMs: () => 0, wallMs: () => 1_700_000_000_000 },
@@ -50,12 +55,13 @@ function queryTarget(): FuzzTarget {
     seeds: querySeeds(),
     run(input) {
       const query = Buffer.from(input);
-      const verdict = judge(query, zone, () => false);
+      const verdict = classifyDnsQuery(query, zone, () => false);
       if (verdict.kind === 'drop') return;
       const isError = verdict.kind === 'forward' || verdict.isError;
-      const content = verdict.kind === 'forward' ? errorContent('SERVFAIL') : verdict.content;
+      const content =
+        verdict.kind === 'forward' ? errorResponseContent('SERVFAIL') : verdict.content;
       for (const transport of ['udp', 'tcp'] as const) {
-        const limit = limitOf(verdict.query, transport);
+        const limit = maxResponseBytes(verdict.query, transport);
         const answer = encodeAnswer(verdict.query, content, limit, random);
         if (answer.length > limit) throw new Error(`${answer.length} bytes for ${limit}`);
         // An error response may exceed the query's size only by an 11-byte OPT record.
@@ -106,13 +112,15 @@ function gossipTarget(seeds: Uint8Array[]): FuzzTarget {
     run(input) {
       let isGone = false;
       const names = newNames(() => isGone);
-      names.onBroadcast = (entries) => void new NamesNews(entries, 0).encode();
+      names.onBroadcast = (entries) => void new NameGossipUpdate(entries, 0).encode();
       names.register('mine.weave.local.', 'c', { type: 'A', data: '10.0.0.1' });
       try {
-        const result = names.handleGossip(addressCodec.decode(input), 0);
+        const result = names.handleGossip(nameserverGossipCodec.decode(input), 0);
         if (result === null) return;
-        const news = new NamesNews(result.relayed, 0).merge(new NamesNews(result.news, 1));
-        for (const payload of news.encode()) addressCodec.decode(payload);
+        const news = new NameGossipUpdate(result.relayed, 0).merge(
+          new NameGossipUpdate(result.news, 1),
+        );
+        for (const payload of news.encode()) nameserverGossipCodec.decode(payload);
       } catch (error) {
         if (!(error instanceof DecodeError)) throw error;
       }
@@ -137,7 +145,7 @@ const entry = (origin: number, data: string, tombstone = 0) => ({
 });
 
 const addressSeeds = [
-  addressCodec.encode({
+  nameserverGossipCodec.encode({
     timestamp: 1_700_000_000,
     entries: [
       { ...entry(11, '10.32.0.1'), type: 'A' },
@@ -171,7 +179,7 @@ const resolvConf: FuzzTarget = {
   name: 'dns-resolv-conf',
   seeds: [Buffer.from('# x\noptions trust-ad ndots:5\nnameserver fe80::1%eth0\nsearch a b\n')],
   run(input) {
-    const servers = nameServersOf(Buffer.from(input).toString());
+    const servers = parseNameServers(Buffer.from(input).toString());
     if (servers.length > 16) throw new Error('too many servers');
     servers.forEach(isServerAddress);
   },
@@ -180,7 +188,7 @@ const resolvConf: FuzzTarget = {
 const rulePages: FuzzTarget = {
   name: 'rules-and-routes',
   seeds: [
-    encodeRecords(
+    encodeRuleRecords(
       ['web [db]:53/UDP', '10.0.0.0/8 [fd00::/64]'].map((text) => ({
         text,
         edition: 7,
@@ -190,7 +198,7 @@ const rulePages: FuzzTarget = {
     Buffer.from('{"addresses":["10.32.0.1"],"offers":["192.168.1.0/24"],"keeps":[],"lacks":[]}'),
   ],
   run(input) {
-    for (const decode of [decodeRecords, decodePage]) {
+    for (const decode of [decodeRuleRecords, decodeRouteRecord]) {
       try {
         decode(input);
       } catch (error) {

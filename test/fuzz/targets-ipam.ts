@@ -6,13 +6,13 @@ import type { PeerName } from '../../core/peer-name.js';
 import { Allocator } from '../../ipam/allocator.js';
 import type { IpamInit } from '../../ipam/interfaces.js';
 import {
-  decodeState,
-  encodeState,
+  decodeIpamState,
+  encodeIpamState,
   encodeUnicast,
-  type GossipState,
+  type IpamGossipState,
 } from '../../ipam/peers/codec.js';
 import { Ring } from '../../ipam/ring/ring.js';
-import { rangeOf } from '../../ipam/space/range.js';
+import { cidrToRange } from '../../ipam/space/range.js';
 import { SeededRandom } from '../sim/world/seeded-random.js';
 import type { FuzzTarget } from './target.js';
 
@@ -39,8 +39,8 @@ function newAllocator(init: IpamInit): Allocator {
         isReachable: (peer) => peer === OTHER,
         targetCount: () => 1,
         isCloned: () => false,
-        isExcused: () => false,
-        admitsOriginals: () => true,
+        isAbsenceExpected: () => false,
+        admitsLegacyPeers: () => true,
       },
     },
   );
@@ -101,19 +101,19 @@ function feed(init: IpamInit, inputs: readonly Uint8Array[]): void {
   }
   allocator.explain(0);
   check(allocator, 0);
-  for (const payload of allocator.completeState().encode()) decodeState(payload);
+  for (const payload of allocator.completeState().encode()) decodeIpamState(payload);
 }
 
 const RANGE_CLAIM = {
   uid: 0n,
   version: 1n,
   ring: 3n,
-  owns: [rangeOf(UNIVERSE)],
+  owns: [cidrToRange(UNIVERSE)],
   signature: new Uint8Array(0),
 };
 
-function ringState(change: (ring: Ring) => void): GossipState {
-  const ring = new Ring(rangeOf(UNIVERSE), OTHER);
+function ringState(change: (ring: Ring) => void): IpamGossipState {
+  const ring = new Ring(cidrToRange(UNIVERSE), OTHER);
   ring.divide([SELF, OTHER]);
   change(ring);
   return {
@@ -121,7 +121,7 @@ function ringState(change: (ring: Ring) => void): GossipState {
     nicknames: new Map([[OTHER, 'other']]),
     paxos: null,
     ring: { ...ring.state, peer: OTHER },
-    healing: { healers: new Set([OTHER]), reclaimAfterMs: null, ballot: null, word: RANGE_CLAIM },
+    v3: { v3Peers: new Set([OTHER]), reclaimAfterMs: null, ballot: null, claim: RANGE_CLAIM },
   };
 }
 
@@ -131,8 +131,8 @@ const states = [
   ringState((ring) => ring.transfer(SELF, OTHER, 100)),
   ringState((ring) => ring.grant({ start: base + 192, end: base + 200 }, SELF)),
 ];
-const vote: GossipState = {
-  ...(states[0] as GossipState),
+const vote: IpamGossipState = {
+  ...(states[0] as IpamGossipState),
   ring: null,
   paxos: [
     {
@@ -157,11 +157,11 @@ const unicasts = [
     type: 'ring-update',
     state: {
       ...asking,
-      healing: { healers: new Set([OTHER]), reclaimAfterMs: 1000, ballot, word: RANGE_CLAIM },
+      v3: { v3Peers: new Set([OTHER]), reclaimAfterMs: 1000, ballot, claim: RANGE_CLAIM },
     },
   }),
 ];
-const all = [...states.map(encodeState), encodeState(vote), ...unicasts];
+const all = [...states.map(encodeIpamState), encodeIpamState(vote), ...unicasts];
 
 /** Splits the input into messages, each with a 16-bit length prefix. */
 function splitMessages(input: Uint8Array): Uint8Array[] {

@@ -1,16 +1,16 @@
 /** Fuzzes gob decoding, control messages, handshakes and the session state machine. */
 import { ByteReader, concatBytes, fromHex, utf8 } from '../../core/bytes.js';
 import type { AgreementKey } from '../../core/crypto/agreement-key.js';
-import { MEET, NoiseHandshake, RENEW } from '../../core/crypto/noise.js';
+import { KK_PATTERN, NoiseHandshake, XX_PATTERN } from '../../core/crypto/noise.js';
 import { DecodeError, ProtocolError } from '../../core/errors.js';
 import { GobDecoder, gob, type Schema } from '../../core/gob/index.js';
 import { parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { decodeGossip, decodeOverlayControl, TAG } from '../../mesh/control-message.js';
-import { doorkeeperFor } from '../../mesh/members/doorkeeper.js';
+import { CONTROL_TAG, decodeGossip, decodeOverlayControl } from '../../mesh/control-message.js';
+import { handshakeCredentialsFor } from '../../mesh/members/doorkeeper.js';
 import { Members } from '../../mesh/members/members.js';
 import { decodeMessage as decodeMembers, encodeMessage } from '../../mesh/members/messages.js';
-import { type Candidate, readCandidates, writeCandidates } from '../../mesh/pair/candidates.js';
+import { type NatCandidate, readCandidates, writeCandidates } from '../../mesh/pair/candidates.js';
 import { decodeNameMessage, encodeNameMessage } from '../../mesh/peer/duplicate-peer-name.js';
 import { decodeFeatures, parseFeatures } from '../../mesh/peer/features.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
@@ -79,8 +79,8 @@ function decodeWithEverySchema(input: Uint8Array): void {
 function decodeMessage(input: Uint8Array): void {
   const tag = input[0] ?? 0;
   const payload = input.subarray(1);
-  ignoreExpectedErrors(() => decodeGossip(TAG.gossip, payload));
-  ignoreExpectedErrors(() => decodeGossip(TAG.gossipUnicast, payload));
+  ignoreExpectedErrors(() => decodeGossip(CONTROL_TAG.gossip, payload));
+  ignoreExpectedErrors(() => decodeGossip(CONTROL_TAG.gossipUnicast, payload));
   decodeOverlayControl(tag, payload, false);
   decodeOverlayControl(tag, payload, true);
 }
@@ -123,14 +123,14 @@ const sessionTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarget
 
 const PASSWORD = networkPassword(utf8('open sesame'));
 /** Credentials shared by all runs, because deriving them is slower than the code under test. */
-const doorkeeper = doorkeeperFor(hostKeyOf(1 as PeerName), PASSWORD);
+const credentials = handshakeCredentialsFor(hostKeyOf(1 as PeerName), PASSWORD);
 const PRIVATE_KEYS = { outbound: '11'.repeat(32), inbound: '22'.repeat(32) };
 
 const rigWithPassword = (side: 'outbound' | 'inbound'): ConnectionRig =>
   new ConnectionRig({
     outbound: side === 'outbound',
     privateKey: PRIVATE_KEYS[side],
-    doorkeeper,
+    credentials,
     maxVersion: 3,
   }).start();
 
@@ -165,8 +165,8 @@ const passwordTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarge
   };
 });
 
-const CANDIDATES: readonly Candidate[] = ['198.51.100.1', '2001:db8::1'].map((ip, i) => {
-  return { ip: parseIp(ip), port: 6783, isSeen: i === 0 };
+const CANDIDATES: readonly NatCandidate[] = ['198.51.100.1', '2001:db8::1'].map((ip, i) => {
+  return { ip: parseIp(ip), port: 6783, isObserved: i === 0 };
 });
 
 /**
@@ -182,8 +182,8 @@ function makeMembers(number: number): Members {
 
 function membersSeeds(): Uint8Array[] {
   const [author, other] = [makeMembers(1), makeMembers(2)];
-  author.letIn(2 as PeerName, other.hostKey.publicKey);
-  author.letIn(3 as PeerName, hostKeyOf(3 as PeerName).publicKey);
+  author.admit(2 as PeerName, other.hostKey.publicKey);
+  author.admit(3 as PeerName, hostKeyOf(3 as PeerName).publicKey);
   author.remove([3 as PeerName]);
   const roster = author.rosterBeyond('');
   const [self, digest] = [author.own, '0'.repeat(32)];
@@ -215,10 +215,10 @@ const [ours, theirs] = [1, 2].map((number) => hostKeyOf(number as PeerName).agre
   AgreementKey,
 ];
 /** Targets that feed a mutated first Noise message to the responder of each handshake pattern. */
-const handshakeTargets = [MEET, RENEW].map((pattern): FuzzTarget => {
+const handshakeTargets = [XX_PATTERN, KK_PATTERN].map((pattern): FuzzTarget => {
   const begin = (initiator: boolean): NoiseHandshake => {
     const [own, other] = initiator ? [ours, theirs] : [theirs, ours];
-    const secret = pattern.knowsKeys ? { theirs: other.publicKey } : { psks: [new Uint8Array(32)] };
+    const secret = pattern.knowsKeys ? { remoteStatic: other.publicKey } : { psks: [new Uint8Array(32)] };
     const options = { initiator, prologue: new Uint8Array(0), own, random: new SeededRandom(1) };
     return new NoiseHandshake(pattern, { ...options, ...secret });
   };

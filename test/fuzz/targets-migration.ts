@@ -2,13 +2,13 @@
  * Fuzzes the reader for Weave Net 2's database, which must reject corrupt files with a DecodeError.
  */
 import { DecodeError } from '../../core/errors.js';
-import { readOriginalState } from '../../router/state/legacy/decode-state.js';
-import { originalDatabase } from '../support/original-database.js';
+import { readLegacyRouterState } from '../../router/state/legacy/decode-state.js';
+import { legacyDatabase } from '../support/original-database.js';
 import type { FuzzTarget } from './target.js';
 
 function readDatabase(input: Uint8Array): void {
   try {
-    readOriginalState(input);
+    readLegacyRouterState(input);
   } catch (error) {
     if (!(error instanceof DecodeError)) throw error;
   }
@@ -17,7 +17,7 @@ function readDatabase(input: Uint8Array): void {
 export const targets: FuzzTarget[] = [
   {
     name: 'original-database',
-    seeds: [originalDatabase('small'), originalDatabase('wide')],
+    seeds: [legacyDatabase('small'), legacyDatabase('wide')],
     run: readDatabase,
   },
 ];

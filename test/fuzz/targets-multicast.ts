@@ -2,13 +2,17 @@
 import { fromHex } from '../../core/bytes.js';
 import { DecodeError } from '../../core/errors.js';
 import type { Mac } from '../../core/mac.js';
-import { type Group, groupMac, readGroup } from '../../core/multicast-group.js';
+import { groupMac, type MulticastGroup, readGroup } from '../../core/multicast-group.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { GroupFrame, groupFrameKind, readReports } from '../../fastdp/packet/igmp-mld.js';
-import { Book } from '../../mesh/book/book.js';
-import { encodePages, SUBJECT } from '../../mesh/book/page.js';
-import { encodeNeeds, type Needs } from '../../multicast/host-needs.js';
+import {
+  classifyMulticastFrame,
+  MulticastFrameKind,
+  parseMembershipReports,
+} from '../../fastdp/packet/igmp-mld.js';
+import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { RecordStore } from '../../mesh/records/record-store.js';
+import { encodeGroupRecord, type GroupSubscription } from '../../multicast/group-subscriptions.js';
 import { LocalListeners } from '../../multicast/local-listeners.js';
 import { MulticastTable } from '../../multicast/multicast-table.js';
 import type { FuzzTarget } from './target.js';
@@ -29,8 +33,8 @@ const frames: FuzzTarget = {
   ].map(fromHex),
   run(input) {
     const frame = parseFrame(new Frame(), input, 0, input.length);
-    if (groupFrameKind(frame) !== GroupFrame.report) return;
-    const reports = readReports(frame);
+    if (classifyMulticastFrame(frame) !== MulticastFrameKind.report) return;
+    const reports = parseMembershipReports(frame);
     if (reports.length * 4 > input.length) throw new Error(`${reports.length} reports`);
     const table = new LocalListeners(0);
     table.handle({ type: 'report', mac: frame.sourceMac as Mac, reports }, 0);
@@ -41,10 +45,17 @@ const frames: FuzzTarget = {
 
 const G = readGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
 const G6 = readGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
-const seedOf = (author: PeerName, needs: Needs): Uint8Array => {
-  const content = encodeNeeds({ uid: 5n, needs });
-  const page = { author, subject: SUBJECT.groups, number: 0, version: 3, signature: null, content };
-  return encodePages([page]).next().value ?? new Uint8Array(0);
+const seedOf = (author: PeerName, needs: GroupSubscription): Uint8Array => {
+  const content = encodeGroupRecord({ uid: 5n, needs });
+  const page = {
+    origin: author,
+    recordType: HOST_RECORD_TYPE.groups,
+    number: 0,
+    version: 3,
+    signature: null,
+    content,
+  };
+  return encodeSignedRecords([page]).next().value ?? new Uint8Array(0);
 };
 
 const pages: FuzzTarget = {
@@ -52,10 +63,10 @@ const pages: FuzzTarget = {
   seeds: [
     seedOf(OTHER, new Set([G, G6])),
     seedOf(OTHER, 'it has a multicast router'),
-    seedOf(SELF, new Set<Group>()),
+    seedOf(SELF, new Set<MulticastGroup>()),
   ],
   run(input) {
-    const book = new Book({
+    const records = new RecordStore({
       self: SELF,
       keys: null,
       isPresent: () => true,
@@ -65,7 +76,7 @@ const pages: FuzzTarget = {
     });
     const table = new MulticastTable(
       SELF,
-      { book, hosts: () => [SELF, OTHER], uidOf: () => 5n },
+      { records, hosts: () => [SELF, OTHER], uidOf: () => 5n },
       0,
     );
     table.onAction = (action) => {
@@ -73,8 +84,8 @@ const pages: FuzzTarget = {
         throw new Error('a remote record changed the local groups');
     };
     try {
-      const news = book.onGossip(input, OTHER, 0);
-      for (const payload of news?.encode() ?? []) book.onGossip(payload, OTHER, 0);
+      const news = records.onGossip(input, OTHER, 0);
+      for (const payload of news?.encode() ?? []) records.onGossip(payload, OTHER, 0);
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
     }

@@ -1,16 +1,16 @@
 /** Fuzzes the parsing, compilation and rendering of Kubernetes objects, and the nflog parser. */
 import { DecodeError } from '../../core/errors.js';
-import { Cluster } from '../../policy/compiler/cluster.js';
-import { compile } from '../../policy/compiler/compiler.js';
+import { ClusterState } from '../../policy/compiler/cluster.js';
+import { compileNodeRuleset } from '../../policy/compiler/compiler.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../policy/compiler/parse.js';
-import { renderAll, renderChange } from '../../policy/compiler/render.js';
-import { startRuleset } from '../../policy/compiler/ruleset.js';
+import { renderRuleset, renderRulesetChange } from '../../policy/compiler/render.js';
+import { startupRuleset } from '../../policy/compiler/ruleset.js';
 import { parseFlow } from '../../policy/parse-flow.js';
 import { NetlinkWriter } from '../../sys/netlink/netlink-message.js';
 import { parseLoggedPackets } from '../../sys/netlink/packet-log.js';
 import type { FuzzTarget } from './target.js';
 
-const START = startRuleset({ bridge: 'weave', allowMulticast: true });
+const START = startupRuleset({ bridge: 'weave', allowMulticast: true });
 /**
  * The characters allowed in an nft script. Anything else suggests injection through a name or
  * label.
@@ -41,7 +41,7 @@ const policy = {
 const namespace = { metadata: { name: 'x', labels: { team: 'x' } } };
 
 function runObjects(raw: unknown): void {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   for (const known of [pod, raw]) {
     const parsed = parsePod(known);
     if (parsed.ok) cluster.set('pods', parsed.value);
@@ -54,8 +54,8 @@ function runObjects(raw: unknown): void {
     const parsed = parseNamespace(known);
     if (parsed.ok) cluster.set('namespaces', parsed.value);
   }
-  const ruleset = compile(cluster, 'n1', { allowMulticast: true });
-  for (const script of [renderAll(ruleset), renderChange(START, ruleset)]) {
+  const ruleset = compileNodeRuleset(cluster, 'n1', { allowMulticast: true });
+  for (const script of [renderRuleset(ruleset), renderRulesetChange(START, ruleset)]) {
     if (!SCRIPT.test(script)) throw new Error('the nft script contains unexpected characters');
   }
 }

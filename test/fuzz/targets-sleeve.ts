@@ -6,7 +6,7 @@
 import type { AeadFactory, Secretbox } from '../../core/crypto/datagram-ciphers.js';
 import { type Family, parseIp } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
-import { SocketAddress, type Way } from '../../core/socket-address.js';
+import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
 import { DataPlane } from '../../fastdp/data-plane.js';
 import { writeRecordHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
 import { writeSealedHeader } from '../../fastdp/packet/sealed-frame.js';
@@ -55,7 +55,7 @@ class SinkPort implements DatagramPort {
     return 64;
   }
 
-  commit(bytes: number, segmentBytes: number, { remote }: Way): void {
+  commit(bytes: number, segmentBytes: number, { remote }: UnderlayPath): void {
     const isPossible = bytes <= this.#reserved && segmentBytes <= bytes && remote.port !== 0;
     if (!isPossible) throw new Error('bad commit');
   }
@@ -76,10 +76,10 @@ const transparentBox: Secretbox = {
 /** A fake AEAD that accepts any datagram ending in a zero byte. */
 const transparentAead: AeadFactory = {
   library: 'none',
-  makeSealer: () => ({ seal: () => {}, sealGroup: () => {}, destroy: () => {} }),
+  makeSealer: () => ({ seal: () => {}, sealBatch: () => {}, destroy: () => {} }),
   makeOpener: () => ({
     open: (buffer, offset, bytes) => buffer[offset + bytes - 1] === 0,
-    openGroup: (buffer, offset, count, stride, bytes, lastBytes, results) => {
+    openBatch: (buffer, offset, count, stride, bytes, lastBytes, results) => {
       for (let i = 0; i < count; i++) {
         const end = offset + i * stride + (i === count - 1 ? lastBytes : bytes);
         results[i] = buffer[end - 1] === 0 ? 1 : 0;
@@ -109,13 +109,13 @@ function makePlane(cipher: DataCipher): DataPlane {
       return true;
     },
   };
-  const modules = {
+  const deps = {
     datagrams: new SinkPort(),
     tap,
     secretbox: transparentBox,
     aead: transparentAead,
   };
-  const plane = new DataPlane({ localPeer: LOCAL, maxMacs: 256 }, modules);
+  const plane = new DataPlane({ localPeer: LOCAL, maxMacs: 256 }, deps);
   connect(plane, cipher, 0);
   plane.setForwarding({
     peers: new Set([LOCAL, REMOTE, FAR, BEHIND]),

@@ -16,7 +16,7 @@ const SELF = 1 as PeerName;
 const OWNER = 5 as PeerName;
 const members = new VersionLimits({
   self: SELF,
-  book: { follow: () => {}, write: () => {} },
+  records: { subscribe: () => {}, publish: () => {} },
   hasKey: (name) => name === OWNER,
   onRaised: () => {},
 });
@@ -66,7 +66,7 @@ function applyAndUse(payloads: readonly Uint8Array[]): void {
           busy: new Set<PeerName>(),
           all: true,
         },
-        standingOf: () => 'missing',
+        peerState: () => 'missing',
       }),
     },
   );

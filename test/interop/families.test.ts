@@ -12,13 +12,13 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { e2e, PASSWORD, waitFullMesh } from '../support/e2e.js';
 import { type Host, ownRouter } from '../support/lab/host.js';
 import type { Lab } from '../support/lab/lab.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { Workload } from '../support/lab/workload.js';
 import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
-const kinds = [ownRouter, ownRouter, realRouter(binary)];
+const kinds = [ownRouter, ownRouter, legacyRouter(binary)];
 const SETTLE_MS = 30_000;
 const ANY_IPV6 = /2001:db8/;
 

@@ -13,18 +13,18 @@ import {
   allocateFromStart,
   assertDistinct,
   findings,
+  getRangeShares,
   keepAllocating,
-  sharesOn,
 } from '../support/lab/ipam.js';
 import type { Lab } from '../support/lab/lab.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const STARTS = Number(process.env['IPAM_STARTS'] ?? 1);
 const v3 = ownRouter;
-const legacy = realRouter(binary, { allocates: true });
+const legacy = legacyRouter(binary, { allocates: true });
 const args = ['--ipalloc-range', '10.36.0.0/16'];
 const EACH = 50;
 
@@ -41,7 +41,7 @@ function interop(name: string, body: (lab: Lab) => Promise<void>): void {
 }
 
 const isOneRing = async (hosts: readonly Host[]): Promise<boolean> => {
-  const views = await Promise.all(hosts.map(sharesOn));
+  const views = await Promise.all(hosts.map(getRangeShares));
   const texts = views.map((shares) =>
     shares
       .map(({ peer, addresses }) => `${peer} ${addresses}`)

@@ -16,22 +16,22 @@ import { e2e, PASSWORD, startMesh } from '../support/e2e.js';
 import { type Host, ownRouter, type RouterKind } from '../support/lab/host.js';
 import {
   allocate,
-  allocateLate,
   allocateMany,
   assertDistinct,
   findings,
+  getAddressOwners,
+  getRangeShares,
   ipamSummary,
-  ownedOn,
-  sharesOn,
+  startAllocation,
 } from '../support/lab/ipam.js';
 import type { Lab } from '../support/lab/lab.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const v3 = ownRouter;
-const legacy = realRouter(binary, { allocates: true });
+const legacy = legacyRouter(binary, { allocates: true });
 const RANGE = ['--ipalloc-range', '10.36.0.0/24'];
 const RANGE_ADDRESSES = 256;
 /** Long enough for several retries by Weave Net 2, which retries every five seconds. */
@@ -57,7 +57,7 @@ async function startAll(lab: Lab, kinds: readonly RouterKind[], init: string): P
 /** Waits until the host reports exactly these owners, and their shares cover the whole range. */
 async function assertShares(host: Host, owners: readonly Host[]): Promise<void> {
   await waitFor(`${owners.length} owners on ${host.label}`, DEADLINE_MS, async () => {
-    const shares = await sharesOn(host);
+    const shares = await getRangeShares(host);
     const total = shares.reduce((sum, { addresses }) => sum + addresses, 0);
     const names = new Set(shares.map(({ peer }) => peer));
     const complete = owners.every(({ name }) => names.has(name)) && names.size === owners.length;
@@ -81,7 +81,7 @@ for (const kinds of [[v3, legacy] as const, [legacy, v3] as const]) {
     const many = await allocateMany(h1, 170, 4, 'many');
     const rest = await allocateMany(h2, 80, 4, 'rest');
     assertDistinct([...first, ...many, ...rest]);
-    assert.equal((await ownedOn(...hosts)).size, 252);
+    assert.equal((await getAddressOwners(...hosts)).size, 252);
     for (const host of hosts) {
       assert.ok(host.router?.running());
       await assertShares(host, hosts);
@@ -96,7 +96,7 @@ for (const kinds of [[v3, legacy] as const, [legacy, v3] as const]) {
     const refused = await h2.api('PUT', `/ip/claimer/${taken}/24`);
     assert.equal(refused.status, 400);
     assert.match(refused.body, /is owned by other peer|already owned by/);
-    assert.equal((await ownedOn(...hosts)).size, 252);
+    assert.equal((await getAddressOwners(...hosts)).size, 252);
   });
 
   interop(`a peer takes over the range of a crashed peer (${order})`, async (lab) => {
@@ -106,7 +106,7 @@ for (const kinds of [[v3, legacy] as const, [legacy, v3] as const]) {
     await assertShares(h1, hosts);
     await h2.stopRouter('SIGKILL');
     await waitFor('unreachable owner', 90_000, async () =>
-      (await sharesOn(h1)).some(({ unreachable }) => unreachable),
+      (await getRangeShares(h1)).some(({ unreachable }) => unreachable),
     );
     const answer = await waitFor('take-over', DEADLINE_MS, async () => {
       const { status, body } = await h1.api(
@@ -158,7 +158,7 @@ interop(
       });
     await start(h1, 'observer');
     await start(h2, 'observer', h1);
-    const waiting = [allocateLate(h1, 'c1'), allocateLate(h2, 'c2')];
+    const waiting = [startAllocation(h1, 'c1'), startAllocation(h2, 'c2')];
     await waitFor('priming', DEADLINE_MS, async () => (await ipamSummary(h1)) === 'priming');
     await start(h3, 'consensus=1', h1, h2);
     assertDistinct([...(await Promise.all(waiting)), await allocate(h3, 'c3')]);

@@ -15,13 +15,13 @@ import { e2e, PASSWORD, startMesh } from '../support/e2e.js';
 import { type Host, ownRouter, type RouterKind } from '../support/lab/host.js';
 import {
   allocate,
-  allocateLate,
   allocateMany,
   assertDistinct,
-  ownedOn,
-  sharesOn,
+  getAddressOwners,
+  getRangeShares,
+  startAllocation,
 } from '../support/lab/ipam.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { holdFor, waitFor } from '../support/wait.js';
 
@@ -45,7 +45,8 @@ const successor: RouterKind = {
   },
 };
 
-const held = async (host: Host): Promise<string[]> => [...(await ownedOn(host)).keys()].sort();
+const held = async (host: Host): Promise<string[]> =>
+  [...(await getAddressOwners(host)).keys()].sort();
 
 e2e(
   'Weave Net 2 hosts can be migrated one at a time and rolled back',
@@ -55,7 +56,7 @@ e2e(
       t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
       return;
     }
-    const legacy = realRouter(binary, { allocates: true });
+    const legacy = legacyRouter(binary, { allocates: true });
     const replaced = new Set<Host>();
     const current = (host: Host): RouterKind => (replaced.has(host) ? successor : legacy);
     const kind: RouterKind = {
@@ -79,12 +80,12 @@ e2e(
       assert.deepEqual(await held(host), before);
       await host.waitEstablished(host === h1 ? h2 : h1, DEADLINE_MS);
       await waitFor('one ring', DEADLINE_MS, async () => {
-        const shares = await sharesOn(host);
+        const shares = await getRangeShares(host);
         return shares.length === 2 && shares.every(({ unreachable }) => !unreachable);
       });
       // A router that restores its ranges from disk pauses allocation for a few seconds. See
       // ipam/may-allocate.ts.
-      given.push(await allocateLate(host, 'late'));
+      given.push(await startAllocation(host, 'late'));
       given.push(...(await allocateMany(host, 10, 2, `after-${host.label}`)));
     }
     assertDistinct(given);

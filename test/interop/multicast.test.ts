@@ -13,10 +13,10 @@ import assert from 'node:assert/strict';
 import { e2e, PASSWORD } from '../support/e2e.js';
 import { ownRouter } from '../support/lab/host.js';
 import type { Lab } from '../support/lab/lab.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { Workload } from '../support/lab/workload.js';
-import type { Listened } from '../support/traffic/group-stream.js';
+import type { MulticastStats } from '../support/traffic/group-stream.js';
 import { holdFor, underLoad, waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
@@ -26,7 +26,7 @@ const PORT = 5001;
 const ANNOUNCE_MS = 20_000;
 
 async function startAll(lab: Lab, apart: readonly number[] = []): Promise<Workload[]> {
-  const kinds = [ownRouter, realRouter(binary), ownRouter, ownRouter];
+  const kinds = [ownRouter, legacyRouter(binary), ownRouter, ownRouter];
   const { hosts } = switchedHosts(lab, kinds.length, { kinds });
   const parted = hosts.filter((_, i) => apart.includes(i));
   for (const host of parted) host.block(...parted.filter((other) => other !== host));
@@ -48,8 +48,8 @@ async function startAll(lab: Lab, apart: readonly number[] = []): Promise<Worklo
   return workloads;
 }
 
-const listen = (workload: Workload, seconds: number): Promise<Listened> =>
-  workload.agentResult<Listened>(
+const listen = (workload: Workload, seconds: number): Promise<MulticastStats> =>
+  workload.agentResult<MulticastStats>(
     ...[60_000 + seconds * 1_000, 'listen', GROUP, `${PORT}`, `${seconds * 1_000}`],
   );
 

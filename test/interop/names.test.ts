@@ -15,13 +15,13 @@ import assert from 'node:assert/strict';
 import { e2e, PASSWORD } from '../support/e2e.js';
 import { type Host, ownRouter } from '../support/lab/host.js';
 import type { Lab } from '../support/lab/lab.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { dig, digShort } from '../support/traffic/dns-client.js';
 import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
-const legacy = realRouter(binary, { names: true });
+const legacy = legacyRouter(binary, { names: true });
 const TOOLS = ['iptables', 'dig'];
 const SPREAD_MS = 1_000;
 const FORM = { 'Content-Type': 'application/x-www-form-urlencoded' };

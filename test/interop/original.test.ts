@@ -15,7 +15,7 @@ import { join } from 'node:path';
 import { e2e, PASSWORD, waitFullMesh } from '../support/e2e.js';
 import { type Host, ownRouter, type RouterKind, type RouterOptions } from '../support/lab/host.js';
 import type { Lab } from '../support/lab/lab.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { Workload } from '../support/lab/workload.js';
 import { dataPlaneOf, transfer } from '../support/traffic/transfers.js';
@@ -24,7 +24,7 @@ import { waitFor } from '../support/wait.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const v3 = ownRouter;
-const legacy = realRouter(binary);
+const legacy = legacyRouter(binary);
 const TOOLS = ['ethtool', 'iptables', 'tcpdump'];
 const WORKLOAD_MTU = 1376;
 const MEBIBYTE = 1024 ** 2;
@@ -234,7 +234,7 @@ interop('RTT and loss to a legacy peer are measured using its control replies', 
     const roundTrip = (await h2.report()).WeaveNet?.Connections[0]?.RoundTrip;
     return (roundTrip?.Probes ?? 0) > 3 ? roundTrip : undefined;
   });
-  assert.equal(measured?.AnsweredBy, 'control');
+  assert.equal(measured?.ReplyPath, 'control');
   assert.equal(measured?.LossPercent, 0);
   assert.match(await h2.weaveOk('ping', 'host1', '--count=2', '--interval=0.1'), / 0 % loss/);
   assert.match(await h2.weaveOk('ping', 'host1', '--sweep'), /All packet sizes/);

@@ -6,14 +6,14 @@
  */
 import { test } from 'node:test';
 import { BROKEN_PATHS, prepareHosts } from '../support/broken-paths.js';
-import { e2eOnOneStage } from '../support/e2e.js';
+import { e2eWithSharedFixture } from '../support/e2e.js';
 import type { Lab } from '../support/lab/lab.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
-const prepare = (lab: Lab) => prepareHosts(lab, realRouter(binary));
+const prepare = (lab: Lab) => prepareHosts(lab, legacyRouter(binary));
 
 if (binary === '')
   test('traffic fails over to a legacy relay when the direct path breaks', (t) =>
     t.skip(`needs ${REAL_ROUTER_VARIABLE}`));
-else e2eOnOneStage('path failures with legacy peers as relays', prepare, BROKEN_PATHS);
+else e2eWithSharedFixture('path failures with legacy peers as relays', prepare, BROKEN_PATHS);

@@ -10,7 +10,7 @@
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh } from '../support/e2e.js';
 import { type Host, ownRouter } from '../support/lab/host.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { Workload } from '../support/lab/workload.js';
 import { countMarkers, PINGS, TRUSTED, waitTrace } from '../support/relay-capture.js';
@@ -28,7 +28,7 @@ e2e(
       t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
       return;
     }
-    const kinds = [ownRouter, realRouter(binary), ownRouter];
+    const kinds = [ownRouter, legacyRouter(binary), ownRouter];
     const hosts = switchedHosts(lab, 3, { kinds }).hosts as [Host, Host, Host];
     const [h1, h2, h3] = hosts;
     await startMesh(hosts, { password: PASSWORD, args: TRUSTED });
@@ -62,7 +62,7 @@ e2e(
       t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
       return;
     }
-    const kinds = [ownRouter, ownRouter, realRouter(binary)];
+    const kinds = [ownRouter, ownRouter, legacyRouter(binary)];
     const [h1, h2, h3] = switchedHosts(lab, 3, { kinds }).hosts as [Host, Host, Host];
     h1.block(h3);
     h3.block(h1);

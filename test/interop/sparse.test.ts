@@ -9,7 +9,7 @@
 import assert from 'node:assert/strict';
 import { e2e, PASSWORD } from '../support/e2e.js';
 import { type Host, ownRouter } from '../support/lab/host.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { Workload } from '../support/lab/workload.js';
 import { establishedCount, startOneByOne, waitOneMesh } from '../support/many-hosts.js';
@@ -27,7 +27,7 @@ e2e(
       t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
       return;
     }
-    const kinds = [...new Array(V3_HOSTS).fill(ownRouter), realRouter(binary)];
+    const kinds = [...new Array(V3_HOSTS).fill(ownRouter), legacyRouter(binary)];
     const { hosts } = switchedHosts(lab, V3_HOSTS + 1, { kinds });
     const legacy = hosts.at(-1) as Host;
     const isV3 = (host: Host): boolean => host !== legacy;

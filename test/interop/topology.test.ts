@@ -9,7 +9,7 @@
  */
 import { e2e, PASSWORD, startMesh } from '../support/e2e.js';
 import { type Host, ownRouter } from '../support/lab/host.js';
-import { REAL_ROUTER_VARIABLE, realRouter } from '../support/lab/real-router.js';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
 import { switchedHosts } from '../support/lab/topologies.js';
 import { waitFor } from '../support/wait.js';
 
@@ -23,7 +23,7 @@ e2e(
       t.skip(`requires ${REAL_ROUTER_VARIABLE}, the path to the Weave Net 2 weaver binary`);
       return;
     }
-    const kinds = [ownRouter, realRouter(binary), ownRouter];
+    const kinds = [ownRouter, legacyRouter(binary), ownRouter];
     const [h1, h2, h3] = switchedHosts(lab, 3, { kinds }).hosts as [Host, Host, Host];
     await startMesh([h1, h2, h3], { password: PASSWORD });
     h1.block(h3);

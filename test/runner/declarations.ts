@@ -45,7 +45,7 @@ export function parseDeclarations(name: string, source: string): Declarations {
  * Returns a test file's declarations. It reads the TypeScript source, because the compiler drops a
  * comment that precedes a type import.
  */
-export function declarationsOf(name: string): Declarations {
+export function readDeclarations(name: string): Declarations {
   const path = join(COMPILED_TESTS, '../../test', `${name}.test.ts`);
   return parseDeclarations(name, readFileSync(path, 'utf8'));
 }
@@ -65,7 +65,7 @@ export function assertDeclared(wanted: string): void {
   // Benchmarks share the support code, but have no declarations.
   if (!file.startsWith(`${COMPILED_TESTS}/`) || !file.endsWith('.test.js')) return;
   const name = file.slice(COMPILED_TESTS.length + 1, -'.test.js'.length);
-  if (isDeclared(declarationsOf(name).tools, wanted)) return;
+  if (isDeclared(readDeclarations(name).tools, wanted)) return;
   throw new Error(
     `test/${name}.test.ts uses ${wanted} without declaring it. Add the tool from test/runner/tools.ts to the @tools line of the file's header comment.`,
   );

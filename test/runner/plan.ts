@@ -1,14 +1,14 @@
 /** Selects the test files to run and decides their order. */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { COMPILED_TESTS, declarationsOf } from './declarations.js';
+import { COMPILED_TESTS, readDeclarations } from './declarations.js';
 import type { RunOptions } from './run-options.js';
 
 /**
  * The slowest test files, which start first to shorten the total run time. Files that mostly wait
  * come first, so that they overlap with CPU-bound files.
  */
-export const LONGEST: readonly string[] = [
+export const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/documents/examples',
   'e2e/host/docker',
   'e2e/mesh/come-back',
@@ -32,7 +32,7 @@ export const LONGEST: readonly string[] = [
   'e2e/ipam/host',
 ];
 
-export interface Plan {
+export interface TestPlan {
   /** CPU-bound files. One runs per CPU. */
   readonly computing: readonly string[];
   /**
@@ -50,19 +50,20 @@ type Selection = Pick<RunOptions, 'groups' | 'only' | 'suite'>;
 
 /** Returns the names of the selected files. Each file is in exactly one of `short` and `rest`. */
 export function selectFiles({ groups, only, suite }: Selection): string[] {
-  return [...new Set(groups.flatMap(filesOf))]
+  return [...new Set(groups.flatMap(listTestFiles))]
     .filter((name) => `${name}.test.js`.includes(only))
-    .filter((name) => suite === 'all' || declarationsOf(name).isShort === (suite === 'short'));
+    .filter((name) => suite === 'all' || readDeclarations(name).isShort === (suite === 'short'));
 }
 
 /** Returns the tools that the files declare. */
-export function toolsOf(files: readonly string[]): string[] {
-  return [...new Set(files.flatMap((name) => declarationsOf(name).tools))].sort();
+export function declaredTools(files: readonly string[]): string[] {
+  return [...new Set(files.flatMap((name) => readDeclarations(name).tools))].sort();
 }
 
 /** Sorts files into the queues from which they run. */
-export function planOf(chosen: readonly string[]): Plan {
-  const rank = (name: string): number => (LONGEST.includes(name) ? LONGEST.indexOf(name) : 1e3);
+export function planTestRun(chosen: readonly string[]): TestPlan {
+  const rank = (name: string): number =>
+    SLOWEST_TEST_FILES.includes(name) ? SLOWEST_TEST_FILES.indexOf(name) : 1e3;
   return {
     computing: chosen.filter((name) => !hasHosts(name) && !hasCluster(name)),
     hosts: chosen.filter(hasHosts).sort((a, b) => rank(a) - rank(b)),
@@ -74,7 +75,7 @@ const hasHosts = (name: string): boolean => /^(e2e|interop|boot)\//.test(name);
 const hasCluster = (name: string): boolean => name.startsWith('cluster/');
 
 /** Returns the sorted names of a group's test files, such as `unit/core/text`. */
-export function filesOf(group: string): string[] {
+export function listTestFiles(group: string): string[] {
   if (group === 'import-rules') return ['documents', 'import-rules'];
   const [folder = ''] = group.split('/');
   return readdirSync(join(COMPILED_TESTS, folder), { recursive: true, encoding: 'utf8' })
@@ -84,4 +85,4 @@ export function filesOf(group: string): string[] {
     .sort();
 }
 
-export const pathOf = (name: string): string => join(COMPILED_TESTS, `${name}.test.js`);
+export const compiledTestPath = (name: string): string => join(COMPILED_TESTS, `${name}.test.js`);

@@ -117,7 +117,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
 };
 
 /** Returns the programs and Debian packages of the named tools, filtered by `kind`. */
-export function packagesOf(names: readonly string[], kind: Tool['kind']): Tool['packages'] {
+export function requiredPackages(names: readonly string[], kind: Tool['kind']): Tool['packages'] {
   const tools = names.flatMap((name) => TOOLS[name] ?? []).filter((tool) => tool.kind === kind);
   return Object.assign({}, ...tools.map((tool) => tool.packages));
 }

@@ -127,7 +127,7 @@ for (const [name, { begin, delayMs = 0.1, lost, isDead }] of Object.entries(FAUL
         // With fastdp, the userspace data plane carries no frames and so sends too few probes to
         // check.
         if (inKernel) return;
-        const { way: stats } = hosts;
+        const { linkStatus: stats } = hosts;
         const { probes = 0, lost: count = 0, roundTripMs } = stats ?? {};
         const share = count / probes;
         assert.ok(share >= lost[0] && share <= lost[1], `${count} of ${probes} lost`);
@@ -179,9 +179,9 @@ test('loss statistics reset within 16 minutes on an idle connection', () => {
     hosts.underlay.loss = 0.3;
     hosts.stream(30 * SECOND);
     hosts.underlay.loss = 0;
-    assert.notEqual(hosts.way?.lost, 0);
+    assert.notEqual(hosts.linkStatus?.lost, 0);
     hosts.network.run(16 * 60 * SECOND);
-    assert.equal(hosts.way?.lost, 0);
+    assert.equal(hosts.linkStatus?.lost, 0);
   });
 });
 

@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { parseCidr } from '../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import { ClusterWorld } from './world/cluster-world.js';
-import { expectNothingLost } from './world/ipam-final.js';
+import { expectNoLeakedAddresses } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';
 import { IpamWorld } from './world/ipam-world.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
@@ -160,7 +160,7 @@ test(`addresses of departed nodes are reclaimed exactly once as ${NODES} nodes j
     const owners = new Set(world.up.flatMap((host) => host.status().owners.map((o) => o.peer)));
     for (const peer of scenario.gone)
       assert.ok(!owners.has(peer), `host${peer} still owns a range`);
-    expectNothingLost(world);
+    expectNoLeakedAddresses(world);
   });
   t.diagnostic(`at most ${most.toFixed(1)} requests a minute and node once nodes stay`);
   assert.ok(most < 20);

@@ -35,7 +35,7 @@ function dropUpdates({ mesh }: SimNode, isLost: () => boolean): void {
   });
   const register = mesh.registerChannel.bind(mesh);
   mesh.registerChannel = (channel) => lossy(register(channel));
-  mesh.book.sender = lossy(mesh.book.sender);
+  mesh.records.sender = lossy(mesh.records.sender);
 }
 
 function start(

@@ -113,7 +113,7 @@ test('a direct link is closed when a host is cloned or stops', () => {
     scenario.ping(5 * SECOND);
     assert.ok(scenario.isDirect);
     // A clone has the same keys and nonce counters, so the link must be re-established.
-    h1.node.input((nowMs) => h1.node.mesh.handleCopied(nowMs));
+    h1.node.input((nowMs) => h1.node.mesh.handleCloned(nowMs));
     assert.equal(scenario.isDirect, false);
     scenario.ping(20 * SECOND);
     assert.ok(scenario.isDirect);
@@ -193,7 +193,7 @@ test('a direct link recovers after random NAT restarts, router restarts and conn
 const describe = (hosts: readonly Host[]): string =>
   [hosts[0], hosts[3]]
     .map((host) => {
-      const { counters, detours } = (host as Host).node.status();
+      const { counters, holePunchFailures: detours } = (host as Host).node.status();
       const direct = Object.entries(counters).filter(([name]) => /direct|pair/.test(name));
       return JSON.stringify([direct, detours]);
     })

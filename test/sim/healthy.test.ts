@@ -4,10 +4,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { problemsIn } from '../../api/findings.js';
+import { listReportProblems } from '../../api/findings.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { buildReport } from '../../router/report/report.js';
-import { input } from '../unit/router/report/report-rig.js';
+import { sampleReportInput } from '../unit/router/report/report-rig.js';
 import { isConverged } from './world/expect.js';
 import { forSeeds } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
@@ -33,7 +33,9 @@ const SHAPES: Readonly<Record<string, NetworkShape>> = {
 };
 
 const problemsOf = (node: SimNode): string[] =>
-  problemsIn(buildReport(input({ mesh: node.status(), health: node.status().warnings })));
+  listReportProblems(
+    buildReport(sampleReportInput({ mesh: node.status(), health: node.status().warnings })),
+  );
 
 for (const [name, { count, isClosed = () => false, optionsOf = () => ({}) }] of Object.entries(
   SHAPES,

@@ -7,9 +7,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatIpv4, type Ipv4, parseCidr } from '../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { adviceOf } from '../support/ipam-advice.js';
+import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';
-import { expectRest } from './world/ipam-final.js';
+import { expectIpamConverged } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';
 import { IpamWorld } from './world/ipam-world.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
@@ -121,7 +121,7 @@ test('when two hosts with workloads connect, the dialling host renumbers its wor
       assert.deepEqual(host.status().duplicates, []);
       assert.ok(workloads.get(host.name)?.hasData, `host${host.name} stays cut off`);
     }
-    expectRest(world);
+    expectIpamConverged(world);
   });
 });
 
@@ -151,7 +151,7 @@ test('three standalone hosts that connect almost simultaneously never share an a
     world.loss = loss;
     world.link(2 as PeerName, 3 as PeerName);
     watch(fixture, 20 * SECOND, () => true);
-    expectRest(world);
+    expectIpamConverged(world);
   });
 });
 
@@ -168,7 +168,7 @@ test('a host with workloads keeps its addresses when it merges with an empty hos
     watch(fixture, 20 * SECOND, () => true);
     assert.deepEqual([...running.workloads.keys()], before);
     assert.equal(workloads.get(running.name)?.moved.size, 0);
-    expectRest(world);
+    expectIpamConverged(world);
   });
 });
 
@@ -190,7 +190,7 @@ test('an existing network keeps its addresses when a standalone host joins it', 
       before,
     );
     assert.ok(world.up.every(({ name }) => workloads.get(name)?.hasData));
-    expectRest(world);
+    expectIpamConverged(world);
   });
 });
 
@@ -232,7 +232,7 @@ test('a removed host that returns renumbers only the workloads whose addresses w
     // connections do not lose messages.
     const needed = world.loss === 0 ? moved : moved.filter((address) => given.has(address));
     assert.deepEqual(needed.sort(), taken.sort());
-    expectRest(world);
+    expectIpamConverged(world);
   });
 });
 
@@ -261,7 +261,7 @@ test('hosts keep their addresses and can allocate after a power cut, even if one
     world.run(10 * SECOND);
     for (const host of back) assert.equal(host.waiting.size, 0, 'new ones can be given');
     const advisedBy = (host: IpamHost): string | undefined =>
-      /'weave rmpeer ([\d:a-f]+)'/.exec(`${adviceOf(host.allocator, world.nowMs)}`)?.[1];
+      /'weave rmpeer ([\d:a-f]+)'/.exec(`${ipamCheckLines(host.allocator, world.nowMs)}`)?.[1];
     assert.ok(
       back.every((host) => advisedBy(host) === undefined),
       'it may boot slowly',
@@ -276,9 +276,9 @@ test('hosts keep their addresses and can allocate after a power cut, even if one
     world.run(20 * SECOND);
     assert.deepEqual(user.refusals, []);
     for (const host of back) {
-      assert.deepEqual(adviceOf(host.allocator, world.nowMs), []);
+      assert.deepEqual(ipamCheckLines(host.allocator, world.nowMs), []);
       assert.ok(host.status().owners.every(({ reachable }) => reachable));
     }
-    expectRest(world);
+    expectIpamConverged(world);
   });
 });

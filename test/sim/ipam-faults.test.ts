@@ -7,10 +7,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ipv4, parseCidr } from '../../core/ipv4.js';
 import { DEFAULT_TUNING, type IpamTuning } from '../../ipam/tuning.js';
-import { adviceOf } from '../support/ipam-advice.js';
+import { ipamCheckLines } from '../support/ipam-advice.js';
 import { searchSize } from '../support/thoroughness.js';
 import { HostKeys } from './world/host-keys.js';
-import { expectNothingLost } from './world/ipam-final.js';
+import { expectNoLeakedAddresses } from './world/ipam-final.js';
 import type { IpamHost } from './world/ipam-host.js';
 import { IpamWorld } from './world/ipam-world.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
@@ -90,7 +90,7 @@ test('IPAM stays consistent through crashes, restarts, partitions, loss and dela
   forSeeds(40_000, SEEDS, (random) => {
     const world = makeWorld(random, random.pick([3, 3, 3, 4, 4, 5, 8]), null);
     runRandomSteps(world, random, 40);
-    expectNothingLost(world);
+    expectNoLeakedAddresses(world);
   });
 });
 
@@ -98,7 +98,7 @@ test('IPAM stays consistent under random faults with thirty hosts', () => {
   forSeeds(50_000, Math.ceil(SEEDS / 100), (random) => {
     const world = makeWorld(random, 30, null);
     runRandomSteps(world, random, 60);
-    expectNothingLost(world);
+    expectNoLeakedAddresses(world);
   });
 });
 
@@ -127,7 +127,7 @@ test("IPAM stays consistent when several hosts take over a dead host's ranges co
       if (world.up.length > 0) useAddresses(world, random.pick(world.up), random);
       world.run(random.pick([20, 2000]));
     }
-    expectNothingLost(world);
+    expectNoLeakedAddresses(world);
   });
 });
 
@@ -147,7 +147,7 @@ function restoreOlderDisks(random: SeededRandom, tuning: IpamTuning): void {
       world.run(random.pick([20, 2000, 10_000]));
     }
   }
-  expectNothingLost(world);
+  expectNoLeakedAddresses(world);
 }
 
 test('IPAM stays consistent when hosts are restored from an old disk image', () => {
@@ -169,7 +169,7 @@ function comeBack(random: SeededRandom, tuning: IpamTuning): void {
   }
   world.start(last);
   world.run(2 * MINUTE);
-  expectNothingLost(world);
+  expectNoLeakedAddresses(world);
 }
 
 test('the IPAM simulation detects a broken merge rule', () => {
@@ -200,12 +200,12 @@ test('a host and its clone allocate no addresses while both are running', () => 
     assert.equal(twin.workloads.size, 0);
     assert.equal(host.workloads.size, before);
     assert.match(
-      `${adviceOf(host.allocator, world.nowMs)}`,
+      `${ipamCheckLines(host.allocator, world.nowMs)}`,
       /another host may have the same peer name/,
     );
     world.kill(random.pick([host, twin]));
     world.run(3 * MINUTE);
-    expectNothingLost(world);
+    expectNoLeakedAddresses(world);
   });
 });
 
@@ -216,6 +216,6 @@ test('automatic reclaim stays consistent when partitions outlast the reclaim tim
       runRandomSteps(world, random, 10);
       world.run(random.pick([MINUTE, 4 * MINUTE, 7 * MINUTE]), 15_000);
     }
-    expectNothingLost(world);
+    expectNoLeakedAddresses(world);
   });
 });

@@ -10,7 +10,7 @@ import type { Mac } from '../../core/mac.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { IpamInit } from '../../ipam/interfaces.js';
 import { assertGolden, showStatus } from '../support/golden.js';
-import { adviceOf } from '../support/ipam-advice.js';
+import { ipamCheckLines } from '../support/ipam-advice.js';
 import type { IpamHost } from './world/ipam-host.js';
 import { IpamWorld, type IpamWorldOptions } from './world/ipam-world.js';
 import { SeededRandom } from './world/seeded-random.js';
@@ -33,7 +33,7 @@ function endOf(world: IpamWorld): string[] {
     ...showStatus(`host${host.name}`, host.status()),
     ...showStatus(`host${host.name}`, host.allocator?.gauges() ?? {}),
     ...showStatus(`host${host.name}`, host.allocator?.counters ?? {}),
-    ...adviceOf(host.allocator, nowMs),
+    ...ipamCheckLines(host.allocator, nowMs),
   ]);
   return [...(journal ?? []), ...states];
 }
@@ -93,9 +93,9 @@ test('weave ipam check output during and after each problem matches the golden t
   const recordStatus = (what: string, world: IpamWorld): void => {
     lines.push(`== ${what}`);
     for (const host of world.up) {
-      const { summary, held } = host.status();
+      const { summary, pauseReason: held } = host.status();
       lines.push(`host${host.name}: ${summary}, ${held}`);
-      for (const text of adviceOf(host.allocator, world.nowMs)) lines.push(`  ${text}`);
+      for (const text of ipamCheckLines(host.allocator, world.nowMs)) lines.push(`  ${text}`);
     }
   };
   const start = (options: Partial<IpamWorldOptions>): [IpamWorld, ...IpamHost[]] => {
@@ -120,7 +120,7 @@ test('weave ipam check output during and after each problem matches the golden t
   for (let i = 0; i < 9; i++) for (const host of world.hosts) host.allocate();
   world.run(3 * MINUTE);
   const unmanaged = { address: parseIpv4('10.32.0.30'), mac: 0x0a0b_0c0d_0e0f as Mac };
-  b.allocator?.noteStranger(unmanaged, world.nowMs);
+  b.allocator?.recordUnmanaged(unmanaged, world.nowMs);
   for (let i = 0; i < 4; i++) a.allocate();
   world.run(20 * SECOND);
   recordStatus('nearly full, and a stranger', world);
@@ -131,7 +131,7 @@ test('weave ipam check output during and after each problem matches the golden t
   recordStatus('cut off for three minutes', world);
   world.run(3 * MINUTE, 20 * SECOND);
   recordStatus('cut off for six', world);
-  b.allocator?.forgetStranger(unmanaged.address, world.nowMs);
+  b.allocator?.forgetUnmanaged(unmanaged.address, world.nowMs);
   world.heal();
   world.run(MINUTE);
   recordStatus('healed', world);
@@ -145,7 +145,7 @@ test('peer removal and allocation pauses after a restart match the golden transc
   const world = new IpamWorld(IPAM, new SeededRandom(7));
   world.journal = [];
   const note = (): void => {
-    const held = world.up.map((host) => `host${host.name} ${host.status().held}`);
+    const held = world.up.map((host) => `host${host.name} ${host.status().pauseReason}`);
     world.journal?.push(`${world.nowMs} held: ${held.join(', ')}`);
   };
   const [a, b, c] = world.hosts as IpamHosts;

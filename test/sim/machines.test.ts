@@ -10,7 +10,7 @@ import { formatIpv4, type Ipv4, parseCidr, toIpv4 } from '../../core/ipv4.js';
 import type { Mac } from '../../core/mac.js';
 import { type DhcpMessage, DhcpType } from '../../workloads/vms/dhcp-message.js';
 import { type DhcpAction, DhcpServer } from '../../workloads/vms/dhcp-server.js';
-import { machineId } from '../../workloads/vms/machines.js';
+import { vmIdForMac } from '../../workloads/vms/vm-registry.js';
 import { searchSize } from '../support/thoroughness.js';
 import type { IpamHost } from './world/ipam-host.js';
 import { IpamWorld } from './world/ipam-world.js';
@@ -20,7 +20,7 @@ const [HOSTS, MACHINES] = [20, 500];
 const SECOND = 1_000;
 
 interface Machine {
-  readonly card: Mac;
+  readonly clientMac: Mac;
   host: IpamHost;
   address: Ip | null;
 }
@@ -41,15 +41,17 @@ class Fixture {
     for (const host of this.world.hosts) {
       const server = new DhcpServer({
         ownAddress: () => ownAddress(host),
-        held: (card) => this.#held(host, card),
+        held: (clientMac) => this.#held(host, clientMac),
         isLost: () => false,
       });
       this.#servers.set(host, server);
     }
   }
 
-  #held({ allocator }: IpamHost, card: Mac): Ip[] {
-    return (allocator?.lookup(machineId(card), null) ?? []).map((one) => formatIpv4(one.address));
+  #held({ allocator }: IpamHost, clientMac: Mac): Ip[] {
+    return (allocator?.lookup(vmIdForMac(clientMac), null) ?? []).map((one) =>
+      formatIpv4(one.address),
+    );
   }
 
   /** Boots a VM, which broadcasts DHCPDISCOVER until it has an address. */
@@ -61,12 +63,12 @@ class Fixture {
   }
 
   #ask(machine: Machine, rest: Partial<DhcpMessage>): void {
-    const { card } = machine;
+    const { clientMac } = machine;
     const message = {
       type: 0,
       isReply: false,
       transaction: 1,
-      card,
+      clientMac,
       current: null,
       wanted: null,
       server: null,
@@ -95,13 +97,13 @@ class Fixture {
   }
 
   #owner(action: DhcpAction): Machine | undefined {
-    const card = action.type === 'declined' ? action.card : action.message.card;
-    return this.machines.find((one) => one.card === card);
+    const clientMac = action.type === 'declined' ? action.card : action.message.clientMac;
+    return this.machines.find((one) => one.clientMac === clientMac);
   }
 
   #perform(host: IpamHost, machine: Machine, action: DhcpAction): void {
     if (action.type === 'obtain') {
-      const ident = machineId(machine.card);
+      const ident = vmIdForMac(machine.clientMac);
       if (action.wanted === null) host.allocate(ident);
       else host.claim(toIpv4(action.wanted), ident, true);
       return;
@@ -117,11 +119,11 @@ class Fixture {
 
   /** Simulates the VM announcing its address, which its current host then adopts. */
   use(machine: Machine, address: Ip): void {
-    const { host, card } = machine;
+    const { host, clientMac } = machine;
     const isSame = machine.address === null || machine.address === address;
     assert.ok(isSame, `${machine.address} became ${address}`);
     machine.address = address;
-    const ident = machineId(card);
+    const ident = vmIdForMac(clientMac);
     const cidr = { address: toIpv4(address), prefixLength: 20 };
     if (host.allocator?.holderOf(cidr.address) === null) {
       host.allocator.adopt({ ident, cidr, watched: false }, this.world.nowMs);
@@ -134,7 +136,7 @@ class Fixture {
 
   /** Releases the address on a host that the VM has moved away from. */
   #leave(host: IpamHost, machine: Machine, address: Ipv4): void {
-    const ident = machineId(machine.card);
+    const ident = vmIdForMac(machine.clientMac);
     if (host === machine.host || host.allocator?.holderOf(address) !== ident) return;
     host.release({ ident, address });
   }
@@ -157,7 +159,7 @@ test('500 VMs keep unique, stable addresses through migrations and host failures
     const { world, machines } = fixture;
     world.run(10 * SECOND);
     for (let index = 0; index < MACHINES; index++) {
-      const machine = { card: (0x525400000000 + index) as Mac, host: random.pick(world.up) };
+      const machine = { clientMac: (0x525400000000 + index) as Mac, host: random.pick(world.up) };
       machines.push({ ...machine, address: null });
       world.after(random.below(20 * SECOND), () => fixture.boot(machines[index] as Machine));
     }

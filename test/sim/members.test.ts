@@ -10,7 +10,12 @@ import type { PeerName } from '../../core/peer-name.js';
 import { Members } from '../../mesh/members/members.js';
 import { readRoster, writeRoster } from '../../mesh/members/roster.js';
 import { searchSize } from '../support/thoroughness.js';
-import { FIRST_PASSWORD, keyNumber, type MemberHost, MembersWorld } from './world/members-world.js';
+import {
+  FIRST_PASSWORD,
+  type MemberHost,
+  MembersWorld,
+  numberedHostKey,
+} from './world/members-world.js';
 import { forSeeds, SeededRandom } from './world/seeded-random.js';
 
 /** Time after which every host is on the signed membership list. */
@@ -291,7 +296,7 @@ test("a host that joins with a token during another host's removal stays a membe
     const [a, b, issuer, attacker] = hosts as [MemberHost, MemberHost, MemberHost, MemberHost];
     const byToken = world.add({ name: 20, password: issuer.password });
     const byPassword = world.add({ name: 21, password: issuer.password });
-    issuer.members.letIn(byToken.name, byToken.key.publicKey);
+    issuer.members.admit(byToken.name, byToken.key.publicKey);
     const isIssuerRemoved = random.chance(0.3);
     const gone = isIssuerRemoved ? issuer : attacker;
     (random.chance(0.5) ? a : b).members.remove(names(gone));
@@ -387,7 +392,7 @@ test('a removed host cannot rejoin with its old state, the old password or a new
     world.stop(attacker);
     // The attacker tries its old identity, its old state with a new key, and the old password.
     const old = world.add({ name: attacker.name, key: attacker.key, state: stolen });
-    const fresh = world.add({ name: 30, key: keyNumber(30), state: stolen });
+    const fresh = world.add({ name: 30, key: numberedHostKey(30), state: stolen });
     const bare = world.add({ name: 31, password: FIRST_PASSWORD });
     // The attacker also tries to remove a member, as it could before its own removal.
     old.members.remove(names(b));
@@ -404,7 +409,7 @@ test('a removed host cannot rejoin with its old state, the old password or a new
 test('two hosts with the same name reclaim it from each other at a limited rate', () => {
   const { world, hosts } = network(new SeededRandom(1), 6);
   const [first] = hosts as [MemberHost];
-  const second = world.add({ name: first.name, key: keyNumber(50) });
+  const second = world.add({ name: first.name, key: numberedHostKey(50) });
   world.connect();
   const before = world.traffic.messages;
   const endMs = world.nowMs + 60_000;
@@ -497,7 +502,7 @@ class History {
   #admitWithToken(by: MemberHost): void {
     const { password, side } = by;
     const host = this.world.add({ name: ++this.#lastName, password }, side);
-    by.members.letIn(host.name, host.key.publicKey);
+    by.members.admit(host.name, host.key.publicKey);
     this.guests.push({ host, by });
     this.world.connect();
   }

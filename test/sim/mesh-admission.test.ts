@@ -43,8 +43,8 @@ test('without a password, v3 peers use protocol 2 but can still be distinguished
         MINUTE,
         'connection',
       );
-      const { protocolVersion, isOriginal } = only(a);
-      assert.deepEqual([protocolVersion, isOriginal], [2, maxVersion === 2]);
+      const { protocolVersion, isLegacy } = only(a);
+      assert.deepEqual([protocolVersion, isLegacy], [2, maxVersion === 2]);
     }
   });
 });
@@ -222,10 +222,10 @@ test('peers connect normally after their connections were reflected back for 10 
   forSeeds(3550, 4, (random) => {
     const password = utf8('p');
     const { network, a, b } = pair(random, { password }, { password });
-    network.reflectsCalls = true;
+    network.reflectsConnections = true;
     network.run(10_000);
     assert.equal(only(b).lastError?.text, 'cannot connect to ourself');
-    network.reflectsCalls = false;
+    network.reflectsConnections = false;
     network.runUntil(() => isFullMesh([a, b]), MINUTE, 'connection');
   });
 });
@@ -357,7 +357,7 @@ test('a host that is cloned while running discards its session keys and reconnec
       );
     const before = keys();
     assert.equal(before.length, 3);
-    copied.input((nowMs) => copied.mesh.handleCopied(nowMs));
+    copied.input((nowMs) => copied.mesh.handleCloned(nowMs));
     assert.deepEqual(keys(), [], 'nothing is sealed with the old ones any more');
     network.runUntil(() => isFullMesh(nodes), 5_000, 'full mesh with new keys');
     assert.ok(keys().every((key) => !before.includes(key)));
@@ -366,6 +366,6 @@ test('a host that is cloned while running discards its session keys and reconnec
   const [a, b] = network.addNodes(2) as [SimNode, SimNode];
   a.connect([b]);
   network.runUntil(() => isFullMesh([a, b]), MINUTE, 'connection without a password');
-  a.input((nowMs) => a.mesh.handleCopied(nowMs));
+  a.input((nowMs) => a.mesh.handleCloned(nowMs));
   assert.ok(isFullMesh([a, b]), 'a new time of day interrupts nothing that has no keys');
 });

@@ -7,12 +7,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  assertExactlyOnce,
+  assertBroadcastsArriveOnce,
   assertUniqueShortIds,
   converge,
+  formatTopologyView,
   isConverged,
   isFullMesh,
-  viewOf,
 } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
@@ -32,7 +32,7 @@ test('routers that share one bootstrap peer form a full mesh and agree on the to
   forSeeds(100, 6, (random) => {
     const { network, nodes } = star(random, 2 + random.below(8));
     network.runUntil(() => isFullMesh(nodes) && isConverged(nodes), 2 * MINUTE, 'full mesh');
-    assertExactlyOnce(network, nodes);
+    assertBroadcastsArriveOnce(network, nodes);
     assertUniqueShortIds(nodes);
   });
 });
@@ -61,7 +61,7 @@ test('a chain without discovery relays all frames and gossip along one path', ()
     converge(network, nodes, MINUTE);
     network.run(MINUTE);
     for (const node of nodes) assert.ok(node.sockets.size <= 2, 'nobody dialled what was gossiped');
-    assertExactlyOnce(network, nodes);
+    assertBroadcastsArriveOnce(network, nodes);
     const [first, last] = [nodes[0], nodes[5]] as [SimNode, SimNode];
     assert.equal(first.sender().unicast(last.name, new Uint8Array([104, 105])), true);
     network.run(1000);
@@ -98,7 +98,7 @@ test('random sparse meshes converge after connection resets and deliver each bro
       network.breakConnection();
     }
     converge(network, nodes, 10 * MINUTE);
-    assertExactlyOnce(network, nodes);
+    assertBroadcastsArriveOnce(network, nodes);
   });
 });
 
@@ -191,10 +191,10 @@ test('the topology of an idle mesh stays unchanged for 30 minutes', () => {
     const { network, nodes } = star(random, 6);
     network.runUntil(() => isFullMesh(nodes) && isConverged(nodes), 2 * MINUTE, 'full mesh');
     network.run(5_000);
-    const view = viewOf(nodes[0] as SimNode);
+    const view = formatTopologyView(nodes[0] as SimNode);
     network.run(30 * MINUTE);
     for (const node of nodes) {
-      assert.equal(viewOf(node), view);
+      assert.equal(formatTopologyView(node), view);
       assert.equal(node.status().terminationCount <= 20, true);
     }
   });

@@ -7,9 +7,9 @@
 import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import { assertGolden, showStatus } from '../support/golden.js';
-import { viewOf } from './world/expect.js';
+import { formatTopologyView } from './world/expect.js';
 import { SeededRandom } from './world/seeded-random.js';
-import { Words } from './world/sim-channel.js';
+import { WordSetGossip } from './world/sim-channel.js';
 import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
 
@@ -32,8 +32,8 @@ for (const [name, password, maxVersion] of [
     const [a, b] = nodes as [SimNode, SimNode];
     b.connect([a]);
     network.run(40 * SECOND);
-    a.sender().neighbours(new Words(['alpha']));
-    a.sender().broadcast(new Words(['beta']));
+    a.sender().neighbours(new WordSetGossip(['alpha']));
+    a.sender().broadcast(new WordSetGossip(['beta']));
     b.sender().unicast(a.name, utf8('gamma'));
     network.run(SECOND);
     const lines = statusesOf(nodes);
@@ -51,7 +51,7 @@ for (const [name, password, maxVersion] of [
  */
 function summarise(nodes: readonly SimNode[]): string[] {
   const [first] = nodes;
-  const lines = first === undefined ? [] : viewOf(first).split('\n');
+  const lines = first === undefined ? [] : formatTopologyView(first).split('\n');
   for (const node of nodes) {
     const { connections, routes, counters, warnings } = node.status();
     const own = connections.map(({ address, outbound, state, overlay, lastError, retryAt }) =>
@@ -122,7 +122,7 @@ test('user commands and host events in a four-router mesh match the golden trans
     a.input((now) => a.mesh.removePeer(d.name, now));
     b.input((now) => b.mesh.forget([a.ip], now));
   });
-  act('a was copied', () => a.input((now) => a.mesh.handleCopied(now)), 70 * SECOND);
+  act('a was copied', () => a.input((now) => a.mesh.handleCloned(now)), 70 * SECOND);
   assertGolden('mesh/commands', lines);
 });
 

@@ -9,7 +9,7 @@ import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import { converge } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
-import { Words } from './world/sim-channel.js';
+import { WordSetGossip } from './world/sim-channel.js';
 import { SimNetwork } from './world/sim-network.js';
 import type { SimNode, SimNodeOptions } from './world/sim-node.js';
 
@@ -38,7 +38,7 @@ test('gossip reaches all routers, including those that join later', () => {
     const { network, nodes } = chain(random, 5);
     const [first] = nodes as [SimNode];
     first.words.words.add('alpha');
-    first.sender().neighbours(new Words(['alpha']));
+    first.sender().neighbours(new WordSetGossip(['alpha']));
     const allKnow = (): boolean => nodes.every(({ words }) => words.words.has('alpha'));
     network.runUntil(allKnow, 5_000, 'alpha everywhere');
     const late = network.addNode({ name: 50 as SimNode['name'] });
@@ -56,7 +56,7 @@ test('gossip broadcasts reach every router exactly once, even over slow connecti
     converge(network, nodes, 5 * MINUTE);
     network.run(2 * MINUTE);
     for (const [i, node] of nodes.entries()) {
-      node.sender().broadcast(new Words([`from-${i}`]));
+      node.sender().broadcast(new WordSetGossip([`from-${i}`]));
     }
     network.run(20_000);
     for (const [i, source] of nodes.entries()) {
@@ -75,8 +75,8 @@ test('a router relays gossip for channels that it does not implement', () => {
     }));
     const [first, , , last] = nodes as [SimNode, SimNode, SimNode, SimNode];
     first.channels.get('secret')?.words.add('one');
-    first.sender('secret').neighbours(new Words(['one']));
-    first.sender('secret').broadcast(new Words(['two']));
+    first.sender('secret').neighbours(new WordSetGossip(['one']));
+    first.sender('secret').broadcast(new WordSetGossip(['two']));
     first.sender('secret').unicast(last.name, utf8('three'));
     network.run(10_000);
     const there = last.channels.get('secret');
@@ -111,7 +111,7 @@ test('invalid gossip is counted as an error without closing the connection', () 
   forSeeds(2400, 2, (random) => {
     const { network, nodes } = chain(random, 2);
     const [first, second] = nodes as [SimNode, SimNode];
-    first.sender().neighbours(new Words(['poison']));
+    first.sender().neighbours(new WordSetGossip(['poison']));
     network.runUntil(
       () => second.status().counters['gossip-failed'] === 1,
       5_000,
@@ -134,7 +134,7 @@ test('updates queued on a blocked connection are merged into a few messages', ()
     const [first, second] = nodes as [SimNode, SimNode];
     network.run(5_000);
     const before = second.status().counters['messages-received-tag-4'] ?? 0;
-    for (let i = 0; i < 1000; i++) first.sender().neighbours(new Words([`w${i}`]));
+    for (let i = 0; i < 1000; i++) first.sender().neighbours(new WordSetGossip([`w${i}`]));
     network.run(5_000);
     assert.equal(second.words.words.size, 1000);
     const count = (second.status().counters['messages-received-tag-4'] ?? 0) - before;

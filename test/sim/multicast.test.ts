@@ -6,7 +6,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../core/mac.js';
-import { type Group, groupBytes, groupMac, readGroup } from '../../core/multicast-group.js';
+import {
+  groupBytes,
+  groupMac,
+  type MulticastGroup,
+  readGroup,
+} from '../../core/multicast-group.js';
 import type { PeerName } from '../../core/peer-name.js';
 import { MulticastTable } from '../../multicast/multicast-table.js';
 import { searchSize } from '../support/thoroughness.js';
@@ -36,13 +41,13 @@ class Host {
    */
   readonly needs = new Map<PeerName, ReadonlySet<number>>();
   /** The time since which each group has had at least one listener on this host. */
-  readonly joinedMs = new Map<Group, number>();
+  readonly joinedMs = new Map<MulticastGroup, number>();
   readonly table: MulticastTable;
   /** Number of frames received from remote workloads, keyed by the last byte of the frame. */
   readonly received = new Map<number, number>();
   readonly #path: DataPath | null;
   readonly #network: SimNetwork;
-  readonly #listening = new Map<Mac, Set<Group>>(WORKLOADS.map((mac) => [mac, new Set()]));
+  readonly #listening = new Map<Mac, Set<MulticastGroup>>(WORKLOADS.map((mac) => [mac, new Set()]));
 
   constructor(name: PeerName, network: SimNetwork, hasFrames: boolean) {
     this.#network = network;
@@ -60,8 +65,8 @@ class Host {
     const { mesh } = this.node;
     const { peers } = mesh.topology;
     const uidOf = (host: PeerName): bigint | null => peers.get(host)?.uid ?? null;
-    const modules = { book: mesh.book, hosts: () => peers.keys(), uidOf };
-    this.table = new MulticastTable(name, modules, network.nowMs);
+    const deps = { records: mesh.records, hosts: () => peers.keys(), uidOf };
+    this.table = new MulticastTable(name, deps, network.nowMs);
     this.table.onAction = (action) => {
       if (action.type === 'ask') this.#answer(action.question.group);
       if (action.type !== 'needs') return;
@@ -84,8 +89,8 @@ class Host {
   }
 
   /** Makes the workload join the group, or leave it if it is already a member. */
-  toggle(group: Group, mac = WORKLOADS[0] as Mac): void {
-    const groups = this.#listening.get(mac) as Set<Group>;
+  toggle(group: MulticastGroup, mac = WORKLOADS[0] as Mac): void {
+    const groups = this.#listening.get(mac) as Set<MulticastGroup>;
     if (groups.delete(group)) this.#report(mac, group, true);
     else {
       groups.add(group);
@@ -99,25 +104,25 @@ class Host {
   }
 
   /** Sends a packet to the group, with `mark` (1 to 255) as its last byte. */
-  send(group: Group, mark: number): void {
+  send(group: MulticastGroup, mark: number): void {
     const packet = ipv4Packet({ payloadBytes: 20, df: true });
     packet.set(groupBytes(group), 16);
     packet[packet.length - 1] = mark;
     this.#path?.capture(ethernet(0x0800, packet, this.node.name, groupMac(group)));
   }
 
-  sendsTo(other: Host, group: Group): boolean {
+  sendsTo(other: Host, group: MulticastGroup): boolean {
     return this.needs.get(other.node.name)?.has(groupMac(group)) ?? true;
   }
 
-  #report(mac: Mac, group: Group, isLeaving: boolean): void {
+  #report(mac: Mac, group: MulticastGroup, isLeaving: boolean): void {
     this.node.input((nowMs) =>
       this.table.handleMessage({ type: 'report', mac, reports: [{ group, isLeaving }] }, nowMs),
     );
   }
 
   /** Answers an IGMP query from each workload after a random delay. */
-  #answer(about: Group | null): void {
+  #answer(about: MulticastGroup | null): void {
     const { events, random } = this.#network;
     for (const [mac, groups] of this.#listening) {
       events.after(random.below(700), () => {
@@ -298,7 +303,7 @@ const SPARSE = [
 test('relays prune multicast branches without listeners and still reach every listener', () => {
   forSeeds(8400, 3, (random) => {
     const mesh = new MulticastMesh(random, 6, SPARSE);
-    const G = GROUPS[0] as Group;
+    const G = GROUPS[0] as MulticastGroup;
     const arrived = (from: number): string => {
       for (const { received } of mesh.hosts) received.clear();
       // The first frame makes each relay compute its downstream hosts, so count only the second.
@@ -335,7 +340,7 @@ test('when a relay crashes, multicast recovers at most 500 ms later than broadca
     const ring = Array.from({ length: 6 }, (_, i) => [i, (i + 1) % 6] as const);
     const mesh = new MulticastMesh(random, 6, ring);
     const [sender, near, , listener] = mesh.hosts as [Host, Host, Host, Host];
-    const [G] = GROUPS as [Group];
+    const [G] = GROUPS as [MulticastGroup];
     const floodedGroup = readGroup(Uint8Array.of(224, 0, 0, 251), 0, 4);
     listener.toggle(G);
     mesh.network.run(ANNOUNCE_MS);

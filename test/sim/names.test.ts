@@ -8,8 +8,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
-import { identityOf, isLive } from '../../dns/name-entry.js';
-import { type Names, PEER_GRACE_MS } from '../../dns/names.js';
+import { isLive, nameEntryKey } from '../../dns/name-entry.js';
+import { type NameRegistry, PEER_GRACE_MS } from '../../dns/names.js';
 import { converge } from './world/expect.js';
 import { addNames } from './world/machines.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
@@ -25,7 +25,7 @@ const HOSTNAMES = ['web', 'Web', 'db', 'a.sub', 'cache'].map((name) => `${name}.
  */
 interface Peer {
   node: SimNode;
-  names: Names;
+  names: NameRegistry;
 }
 
 class NamesMesh {
@@ -72,10 +72,12 @@ class NamesMesh {
    * Returns whether every peer's table contains exactly the names that the peers have registered.
    */
   agrees(peers: readonly Peer[] = this.peers): boolean {
-    const wanted = this.#serialise(peers.flatMap(({ names }) => [...names.own()].map(identityOf)));
+    const wanted = this.#serialise(
+      peers.flatMap(({ names }) => [...names.own()].map(nameEntryKey)),
+    );
     return peers.every(
       ({ names }) =>
-        this.#serialise([...names.table.all()].filter(isLive).map(identityOf)) === wanted,
+        this.#serialise([...names.table.all()].filter(isLive).map(nameEntryKey)) === wanted,
     );
   }
 

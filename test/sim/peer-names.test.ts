@@ -142,7 +142,7 @@ test('a clone made from a memory snapshot loses the peer name to the running hos
     const [original, ...others] = nodes as [SimNode, ...SimNode[]];
     const { uid } = original.mesh.topology.self;
     const copy = network.addNode({ name: original.name, uid }, COPY_IP);
-    copy.input((nowMs) => copy.mesh.handleCopied(nowMs));
+    copy.input((nowMs) => copy.mesh.handleCloned(nowMs));
     copy.connect(others);
     network.runUntil(() => copy.lostTo !== null, 1_000, 'the copy to give up the name');
     network.run(MINUTE);

@@ -7,15 +7,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
-import { Book } from '../../mesh/book/book.js';
-import { SUBJECT } from '../../mesh/book/page.js';
-import { NO_SENDER } from '../../mesh/gossip-channel.js';
-import { parseRule, showRule } from '../../policy/allow/rule.js';
+import { NOOP_GOSSIP_SENDER } from '../../mesh/gossip-channel.js';
+import { HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import { RecordStore } from '../../mesh/records/record-store.js';
+import { formatAllowRule, parseRule } from '../../policy/allow/rule.js';
 import { RuleService } from '../../policy/allow/rule-service.js';
 import {
-  encodeRecords,
+  activeRules,
+  encodeRuleRecords,
   type RuleRecord,
-  rulesIn,
   SharedRules,
 } from '../../policy/allow/shared-rules.js';
 import { searchSize } from '../support/thoroughness.js';
@@ -25,7 +25,7 @@ import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
 
 const shown = (records: readonly RuleRecord[] = []): string =>
-  rulesIn(records).map(showRule).join(', ');
+  activeRules(records).map(formatAllowRule).join(', ');
 
 /** A simulated mesh in which every host replicates access rules. */
 class Hosts {
@@ -44,7 +44,7 @@ class Hosts {
   start(number: number, peers = this.nodes.slice(-1)): SimNode {
     const self = number as PeerName;
     const node = this.network.addNode({ name: self, channels: [], eager: 10 });
-    const { book, topology } = node.mesh;
+    const { records: book, topology } = node.mesh;
     const rules = new SharedRules(this.disks.get(self) ?? [], {
       self,
       book,
@@ -107,9 +107,11 @@ test('access rules survive a partition, the loss of their origin and hosts retur
     hosts.start(count + 1);
     hosts.run(60);
     hosts.expect('web -> b, web -> c');
-    const pages = hosts.nodes.flatMap(({ name, mesh }) => mesh.book.pagesOf(name, SUBJECT.rules));
+    const pages = hosts.nodes.flatMap(({ name, mesh }) =>
+      mesh.records.recordsFrom(name, HOST_RECORD_TYPE.rules),
+    );
     const bytes = pages.reduce((sum, { content }) => sum + content.length, 0);
-    assert.equal(bytes, encodeRecords(hosts.disks.get(second.name) ?? []).length, 'each once');
+    assert.equal(bytes, encodeRuleRecords(hosts.disks.get(second.name) ?? []).length, 'each once');
   });
 });
 
@@ -128,7 +130,9 @@ test('a malicious member cannot create an access rule that is impossible to remo
       edition,
       isOn: true,
     }));
-    attacker.input(() => attacker.mesh.book.write(SUBJECT.rules, 9, encodeRecords(records)));
+    attacker.input(() =>
+      attacker.mesh.records.publish(HOST_RECORD_TYPE.rules, 9, encodeRuleRecords(records)),
+    );
     hosts.run(2);
     assert.equal(shown(hosts.disks.get(honest.name)), 'web -> b');
     hosts.set(honest, 'b', false);
@@ -145,7 +149,9 @@ test('a host warns about an access rule from a newer version until the rule is r
     hosts.run(10);
     const faults = [true, false].map((isOn, edition) => {
       const records = ['web [a]', 'web [b] on Mondays'].map((text) => ({ text, edition, isOn }));
-      newer.input(() => newer.mesh.book.write(SUBJECT.rules, 9, encodeRecords(records)));
+      newer.input(() =>
+        newer.mesh.records.publish(HOST_RECORD_TYPE.rules, 9, encodeRuleRecords(records)),
+      );
       hosts.run(2);
       assert.equal(shown(hosts.disks.get(older.name)), isOn ? 'web -> a' : '');
       return hosts.faultOf(older);
@@ -171,8 +177,8 @@ test('a host that cannot parse any access rule reports the verdict as unknown', 
     newer.connect([older]);
     network.run(10_000);
     assert.deepEqual([service.report(), explain()], [null, null]);
-    const page = encodeRecords([{ text: 'web [b] on Mondays', edition: 1, isOn: true }]);
-    newer.input(() => newer.mesh.book.write(SUBJECT.rules, 0, page));
+    const page = encodeRuleRecords([{ text: 'web [b] on Mondays', edition: 1, isOn: true }]);
+    newer.input(() => newer.mesh.records.publish(HOST_RECORD_TYPE.rules, 0, page));
     network.run(2_000);
     assert.deepEqual(service.report()?.Rules, []);
     const lines = ['unknown: some rules require a newer version; upgrade Weave Net on this host'];
@@ -192,7 +198,7 @@ test('with 1,000 hosts, a rule is published once and republished only a few time
     const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
     const hosts = [...present].map((self) => {
       const isPresent = (host: PeerName): boolean => present.has(host);
-      const book = new Book({ self, keys: null, isPresent, count: () => {}, ...clock });
+      const book = new RecordStore({ self, keys: null, isPresent, count: () => {}, ...clock });
       const disk = { text: '' };
       const onChange = (records: readonly RuleRecord[]) =>
         Object.assign(disk, { text: shown(records) });
@@ -200,7 +206,7 @@ test('with 1,000 hosts, a rule is published once and republished only a few time
       return { self, book, rules, disk };
     });
     for (const { self, book } of hosts) {
-      const broadcast: typeof NO_SENDER.broadcast = (data) => {
+      const broadcast: typeof NOOP_GOSSIP_SENDER.broadcast = (data) => {
         written += 1;
         const [payload = new Uint8Array(0)] = data.encode();
         for (const other of hosts.filter((one) => one.self !== self)) {
@@ -208,7 +214,7 @@ test('with 1,000 hosts, a rule is published once and republished only a few time
           inFlight.push({ atMs: nowMs + random.below(2000), deliver });
         }
       };
-      book.sender = { ...NO_SENDER, broadcast };
+      book.sender = { ...NOOP_GOSSIP_SENDER, broadcast };
     }
     /** Advances time. The first `asleep` hosts stay in the mesh but do not republish rules. */
     const run = (seconds: number, asleep = 0): void => {
@@ -232,7 +238,7 @@ test('with 1,000 hosts, a rule is published once and republished only a few time
     for (const { book } of hosts) book.reviewSoon();
     run(30, 3);
     const holders = hosts.filter(({ self, book }) =>
-      book.pagesOf(self, SUBJECT.rules).some(({ content }) => content.length > 0),
+      book.recordsFrom(self, HOST_RECORD_TYPE.rules).some(({ content }) => content.length > 0),
     );
     assert.deepEqual(
       holders.map(({ self }) => self),

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../core/peer-name.js';
-import { TRAFFIC_MS } from '../../mesh/topology/chosen-links.js';
-import { assertExactlyOnce, isConverged, isFullMesh } from './world/expect.js';
+import { LINK_IDLE_TIMEOUT_MS } from '../../mesh/topology/chosen-links.js';
+import { assertBroadcastsArriveOnce, isConverged, isFullMesh } from './world/expect.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 import { SimNetwork } from './world/sim-network.js';
 import type { SimNode } from './world/sim-node.js';
@@ -43,7 +43,7 @@ test('a large mesh settles on a few stable connections per host', () => {
   forSeeds(4500, 1, (random) => {
     const { network, nodes } = start(random, 25);
     settle(network, nodes);
-    assertExactlyOnce(network, nodes);
+    assertBroadcastsArriveOnce(network, nodes);
     const before = endedConnections(nodes);
     network.run(3 * MINUTE);
     assert.ok(isConverged(nodes), network.describe());
@@ -81,7 +81,7 @@ test('two hosts connect directly while they exchange traffic and disconnect when
       network.run(30_000);
       assert.ok(isDirect(), 'it ended while frames passed');
     }
-    network.runUntil(() => !isDirect(), TRAFFIC_MS + 2 * MINUTE, 'its end');
+    network.runUntil(() => !isDirect(), LINK_IDLE_TIMEOUT_MS + 2 * MINUTE, 'its end');
     const before = endedConnections(nodes);
     network.run(3 * MINUTE);
     assert.equal(endedConnections(nodes), before, 'connections come and go');

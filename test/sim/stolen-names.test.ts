@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { utf8 } from '../../core/bytes.js';
 import { type HostKey, SIGNATURE_BYTES } from '../../core/crypto/host-key.js';
 import type { PeerName } from '../../core/peer-name.js';
-import type { AnyChannel, GossipData } from '../../mesh/gossip-channel.js';
+import type { GossipData, PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import { Members } from '../../mesh/members/members.js';
 import { encodeMessage } from '../../mesh/members/messages.js';
 import { encodeNameMessage } from '../../mesh/peer/duplicate-peer-name.js';
@@ -70,7 +70,7 @@ class Impersonator {
 
   #gossip(name: string, payload: Uint8Array): void {
     const data: GossipData = { encode: () => [payload], merge: () => data };
-    const channel: AnyChannel = { name, onGossip: () => null, completeState: () => data };
+    const channel: PartialGossipChannel = { name, onGossip: () => null, completeState: () => data };
     this.#node.mesh.registerChannel(channel).neighbours(data);
   }
 }
@@ -78,8 +78,8 @@ class Impersonator {
 /** Returns the membership state of an existing member after a restart. */
 function restart(name: PeerName): Members {
   const options = { name, hostKey: hostKeyOf(name), password: networkPassword(PASSWORD) };
-  const modules = { random: new SeededRandom(name), wallMs: () => 0 };
-  return new Members({ ...options, state: new Members(options, modules).state() }, modules);
+  const deps = { random: new SeededRandom(name), wallMs: () => 0 };
+  return new Members({ ...options, state: new Members(options, deps).state() }, deps);
 }
 
 test("a malicious member cannot take over another host's peer name", () => {

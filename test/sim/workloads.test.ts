@@ -6,11 +6,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  NO_WISH,
+  EMPTY_ATTACH_SPEC,
   type StoredWorkload,
-  WorkloadBook,
-  type WorkloadBookAction,
-} from '../../workloads/registry/workload-book.js';
+  WorkloadRegistry,
+  type WorkloadRegistryAction,
+} from '../../workloads/registry/workload-registry.js';
 import { searchSize } from '../support/thoroughness.js';
 import { forSeeds, type SeededRandom } from './world/seeded-random.js';
 
@@ -39,7 +39,7 @@ class World {
   /** Bridge ports of deleted namespaces. The kernel takes a few seconds to remove them. */
   #lingering: { readonly port: string; readonly untilMs: number }[] = [];
   #stored: readonly StoredWorkload[] = [];
-  #registry: WorkloadBook | null = null;
+  #registry: WorkloadRegistry | null = null;
   #isEngineUp = true;
   #isListed = false;
   #nowMs = 0;
@@ -105,7 +105,7 @@ class World {
     if (this.#registry !== null) return;
     this.#isListed = false;
     const stateOf = (id: string) => this.containers.find((one) => one.id === id)?.state ?? 'gone';
-    this.#registry = new WorkloadBook(this.#stored, {
+    this.#registry = new WorkloadRegistry(this.#stored, {
       containerState: (id, engine) => {
         if (this.#isListed) return stateOf(id);
         return engine === null && this.#random.chance(0.5) ? 'gone' : null;
@@ -162,7 +162,7 @@ class World {
     if (one.state !== 'running' || this.#registry === null || !this.#isListed) return;
     const cidr = this.#attach(one, [this.held.get(one.id) ?? 'net:default']);
     one.isWanted = true;
-    this.#drive((registry) => registry.wish(one.id, { ...NO_WISH, cidrs: [cidr] }));
+    this.#drive((registry) => registry.addSpec(one.id, { ...EMPTY_ATTACH_SPEC, cidrs: [cidr] }));
   }
 
   #detachByUser(one: Container): void {
@@ -192,7 +192,7 @@ class World {
     return cidr;
   }
 
-  #drive(input: (registry: WorkloadBook) => void): void {
+  #drive(input: (registry: WorkloadRegistry) => void): void {
     const registry = this.#registry;
     if (registry === null) return;
     input(registry);
@@ -201,7 +201,7 @@ class World {
     }
   }
 
-  #perform(action: WorkloadBookAction, registry: WorkloadBook): void {
+  #perform(action: WorkloadRegistryAction, registry: WorkloadRegistry): void {
     if (action.type === 'save') {
       this.#stored = structuredClone(registry.list());
       return;
@@ -217,12 +217,12 @@ class World {
     } else {
       // Skip the attach if the router has exited in the meantime.
       this.#pending.push(() => {
-        if (this.#registry === registry) this.#attachAgain(one, action.addresses, registry);
+        if (this.#registry === registry) this.#reattach(one, action.addresses, registry);
       });
     }
   }
 
-  #attachAgain(one: Container, addresses: readonly string[], registry: WorkloadBook): void {
+  #reattach(one: Container, addresses: readonly string[], registry: WorkloadRegistry): void {
     try {
       const ended = Object.assign(new Error('ended'), { code: 'container-not-running' });
       if (one.state !== 'running') throw ended;

@@ -7,13 +7,13 @@
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
-import { attachOneEach, PASSWORD } from './e2e.js';
+import { attachWorkloadPerHost, PASSWORD } from './e2e.js';
 import { type Host, ownRouter, type RouterKind } from './lab/host.js';
 import type { Lab } from './lab/lab.js';
 import { switchedHosts } from './lab/topologies.js';
 import type { Workload } from './lab/workload.js';
 import { PingStream, pingArguments } from './traffic/ping-stream.js';
-import { holdFor, patient, waitFor } from './wait.js';
+import { generousTimeoutMs, holdFor, waitFor } from './wait.js';
 
 const MAX_PAUSE_MS = 2_000;
 const BROKEN_MS = 4_000;
@@ -96,7 +96,7 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   'long answers get lost': {
     bytes: 1_340,
     begin: ([h1, h2]) => {
-      // // Disable GSO, because a veth pair carries a batch of datagrams as one large packet.
+      // Disable GSO, because a veth pair carries a batch of datagrams as one large packet.
       ip(h2, 'link set eth0 gso_max_segs 1');
       drop(h1, ...fromAll(h2, 'meta l4proto udp meta length > 1400'));
     },
@@ -114,14 +114,17 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   },
 };
 
-export interface Stage {
+export interface BrokenPathFixture {
   readonly hosts: Hosts;
   readonly workloads: readonly Workload[];
   readonly switchNetns: string;
 }
 
 /** Starts four hosts and two workloads. `relays` is the kind of router on h3 and h4. */
-export async function prepareHosts(lab: Lab, relays: RouterKind = ownRouter): Promise<Stage> {
+export async function prepareHosts(
+  lab: Lab,
+  relays: RouterKind = ownRouter,
+): Promise<BrokenPathFixture> {
   const kinds = [ownRouter, ownRouter, relays, relays];
   const { hosts: all, switchNetns } = switchedHosts(lab, 4, { kinds, underlay: 'both' });
   const hosts = all as unknown as Hosts;
@@ -130,7 +133,7 @@ export async function prepareHosts(lab: Lab, relays: RouterKind = ownRouter): Pr
     await host.startRouter({ password: PASSWORD, peers });
   }
   await waitConnected(hosts);
-  const workloads = await attachOneEach(hosts.slice(0, 2));
+  const workloads = await attachWorkloadPerHost(hosts.slice(0, 2));
   const [w1, w2] = workloads as [Workload, Workload];
   await waitFor('answer', 10_000, () => w1.reaches(w2.address));
   return { hosts, workloads, switchNetns };
@@ -155,7 +158,7 @@ const timesHeld = async (host: Host): Promise<number> =>
 
 async function breakPath(
   fault: Fault,
-  { hosts, workloads, switchNetns }: Stage,
+  { hosts, workloads, switchNetns }: BrokenPathFixture,
   label: string,
 ): Promise<number> {
   const [h1, h2] = hosts;
@@ -194,10 +197,10 @@ async function breakPath(
 export const BROKEN_PATHS = Object.fromEntries(
   Object.entries(FAULTS).map(([name, fault], index) => [
     name,
-    async (stage: Stage, _lab: Lab, t: TestContext) => {
+    async (stage: BrokenPathFixture, _lab: Lab, t: TestContext) => {
       const pauseMs = await breakPath(fault, stage, `ping-${index}`);
       t.diagnostic(`${pauseMs} ms`);
-      assert.ok(pauseMs <= patient(MAX_PAUSE_MS), `no answer for ${pauseMs} ms`);
+      assert.ok(pauseMs <= generousTimeoutMs(MAX_PAUSE_MS), `no answer for ${pauseMs} ms`);
     },
   ]),
 );

@@ -23,7 +23,7 @@ export function e2e(
     if (!requireTun(t) || !requireNetns(t)) return;
     if (!tools.every((tool) => requireTool(t, tool))) return;
     const lab = Lab.forTest(t);
-    await lab.explain(t, () => body(lab, t));
+    await lab.withLogsOnFailure(t, () => body(lab, t));
   });
 }
 
@@ -31,7 +31,7 @@ export function e2e(
  * Runs several subtests in sequence on the same hosts, because setup takes longer than most tests.
  * Each subtest must leave the hosts as it found them.
  */
-export function e2eOnOneStage<Stage>(
+export function e2eWithSharedFixture<Stage>(
   name: string,
   prepare: (lab: Lab) => Promise<Stage>,
   tests: Readonly<Record<string, (stage: Stage, lab: Lab, t: TestContext) => Promise<void>>>,
@@ -40,7 +40,7 @@ export function e2eOnOneStage<Stage>(
   (isInKernel ? e2eInKernel : e2e)(name, [], async (lab, t) => {
     const stage = await prepare(lab);
     for (const [title, body] of Object.entries(tests)) {
-      await t.test(title, (inner) => lab.explain(inner, () => body(stage, lab, inner)));
+      await t.test(title, (inner) => lab.withLogsOnFailure(inner, () => body(stage, lab, inner)));
     }
   });
 }
@@ -103,7 +103,7 @@ export async function waitFullMesh(hosts: readonly Host[], deadlineMs?: number):
 }
 
 /** Attaches one workload to each host, with addresses 10.40.0.1, 10.40.0.2 and so on. */
-export async function attachOneEach(hosts: readonly Host[]): Promise<Workload[]> {
+export async function attachWorkloadPerHost(hosts: readonly Host[]): Promise<Workload[]> {
   const workloads: Workload[] = [];
   for (const [index, host] of hosts.entries()) {
     const number = index + 1;

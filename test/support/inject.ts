@@ -3,14 +3,14 @@ import { createServer, type RequestListener, request } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { text } from 'node:stream/consumers';
 
-export interface Injected {
+export interface InjectedRequest {
   readonly method: string;
   readonly url: string;
   readonly headers?: Readonly<Record<string, string>>;
   readonly payload?: string | Buffer;
 }
 
-export interface Answer {
+export interface InjectedResponse {
   readonly status: number;
   readonly type: string | null;
   readonly body: string;
@@ -18,8 +18,8 @@ export interface Answer {
 
 export async function inject(
   handler: RequestListener,
-  { method, url, headers = {}, payload = '' }: Injected,
-): Promise<Answer> {
+  { method, url, headers = {}, payload = '' }: InjectedRequest,
+): Promise<InjectedResponse> {
   const server = createServer(handler);
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
   try {

@@ -1,8 +1,8 @@
 /** Formats a simulated allocator's findings as `weave ipam check` would print them. */
-import { aboutAddresses, inOneLine } from '../../api/findings.js';
-import type { IpamMachine } from '../../ipam/interfaces.js';
+import { formatFinding, ipamFindings } from '../../api/findings.js';
+import type { IpamStateMachine } from '../../ipam/interfaces.js';
 
-export const adviceOf = (
-  allocator: Pick<IpamMachine, 'explain'> | null | undefined,
+export const ipamCheckLines = (
+  allocator: Pick<IpamStateMachine, 'explain'> | null | undefined,
   nowMs: number,
-): string[] => aboutAddresses(allocator?.explain(nowMs) ?? []).map(inOneLine);
+): string[] => ipamFindings(allocator?.explain(nowMs) ?? []).map(formatFinding);

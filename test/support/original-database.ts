@@ -8,6 +8,6 @@ const files =
   loadVectors<Readonly<Record<'small' | 'grown' | 'wide', string>>>('original-database.json');
 
 /** Returns a fresh copy of a recorded database file. */
-export function originalDatabase(which: keyof typeof files): Buffer {
+export function legacyDatabase(which: keyof typeof files): Buffer {
   return gunzipSync(Buffer.from(files[which], 'base64'));
 }

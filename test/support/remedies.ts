@@ -8,9 +8,9 @@
  *   hostn 192.0.2.n ──┘
  */
 import type { TestContext } from 'node:test';
-import { type AddressFaultCode, type FaultCode, faultOf } from '../../api/faults.js';
+import { type AddressFaultCode, describeFault, type FaultCode } from '../../api/faults.js';
 import type { Finding } from '../../api/findings.js';
-import type { Opening } from '../../cli/doctor/firewall-checks.js';
+import type { FirewallKind } from '../../cli/doctor/firewall-checks.js';
 import { e2e } from './e2e.js';
 import type { Host } from './lab/host.js';
 import { switchedHosts } from './lab/topologies.js';
@@ -117,7 +117,7 @@ const ownUplink = `sysctl -w net.ipv4.ip_forward=1
 const noUplink = 'ip rule delete priority 50; ip link delete uplink; ip route delete default';
 const toService = /blocks connections from the overlay to TCP port 8000/;
 
-export type Remedy = FaultCode | AddressFaultCode | Opening | 'ip6tables' | 'no-such-host';
+export type Remedy = FaultCode | AddressFaultCode | FirewallKind | 'ip6tables' | 'no-such-host';
 
 /**
  * The scenario for each fix, or a string that explains why there is none. The type requires an
@@ -321,7 +321,7 @@ async function applyFix(fix: string, hostPair: HostPair, scenario: Scenario): Pr
 async function runScenario(name: string, scenario: Scenario, hostPair: HostPair): Promise<void> {
   const { inject, expectedFinding, needsTarget = false, rest, cleanUp } = scenario;
   await inject(hostPair);
-  const text = expectedFinding ?? faultOf(name as FaultCode).text;
+  const text = expectedFinding ?? describeFault(name as FaultCode).text;
   const isExpected = (one: Finding): boolean =>
     typeof text === 'string' ? one.text.includes(text) : text.test(one.text);
   const poll = () => findingsOn(hostPair.here, needsTarget ? hostPair.target : '');
@@ -351,7 +351,7 @@ async function bootPair(hosts: readonly Host[], names: Readonly<Record<string, s
 }
 
 /** Defines the test that runs every scenario whose `isCheap` flag matches the argument. */
-export function playRemedies(isCheap: boolean): void {
+export function testSuggestedFixes(isCheap: boolean): void {
   e2e(
     'running the fix that weave doctor suggests resolves the fault',
     ['ufw', 'ss', 'iptables'],

@@ -1,6 +1,6 @@
 /** Runs commands for end-to-end tests and benchmarks, with captured output and a timeout. */
 import { execFile, spawnSync } from 'node:child_process';
-import { patient } from './wait.js';
+import { generousTimeoutMs } from './wait.js';
 
 const DEFAULT_TIMEOUT_MS = 60_000;
 const MAX_OUTPUT_BYTES = 16 * 1024 * 1024;
@@ -28,7 +28,7 @@ export function run(argv: readonly string[], options: RunOptions = {}): Promise<
       program,
       args,
       {
-        timeout: patient(timeoutMs),
+        timeout: generousTimeoutMs(timeoutMs),
         killSignal: 'SIGKILL',
         maxBuffer: MAX_OUTPUT_BYTES,
         env: { ...process.env, ...env },
@@ -57,7 +57,7 @@ export function runSync(argv: readonly string[], input = ''): string {
   const result = spawnSync(program, args, {
     encoding: 'utf8',
     input,
-    timeout: patient(DEFAULT_TIMEOUT_MS),
+    timeout: generousTimeoutMs(DEFAULT_TIMEOUT_MS),
     maxBuffer: 256 * 1024 * 1024,
   });
   if (result.status !== 0) {

@@ -25,7 +25,7 @@ export function underLoad(ms: number): number {
 }
 
 /** Returns a generous, load-adjusted timeout for an operation that normally takes `ms`. */
-export const patient = (ms: number): number => TIMEOUT_FACTOR * underLoad(ms);
+export const generousTimeoutMs = (ms: number): number => TIMEOUT_FACTOR * underLoad(ms);
 
 /**
  * Polls `probe` until it returns something other than null, undefined or false. The deadline is
@@ -41,7 +41,7 @@ export async function waitFor<T>(
 ): Promise<T> {
   const startedMs = performance.now();
   let last = 'nothing';
-  while (performance.now() - startedMs < patient(deadlineMs)) {
+  while (performance.now() - startedMs < generousTimeoutMs(deadlineMs)) {
     try {
       const value = await probe();
       if (value !== null && value !== undefined && value !== false) return value;

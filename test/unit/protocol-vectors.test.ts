@@ -10,39 +10,39 @@ import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { answerHost, askRouter, JoinExchange } from '../../api/join-exchange.js';
+import { JoinExchange, runJoinInitiator, runJoinResponder } from '../../api/join-exchange.js';
 import { formatJoinToken } from '../../api/join-token.js';
 import { ByteReader, concatBytes, fromHex, toHex, utf8 } from '../../core/bytes.js';
 import type { Clock } from '../../core/clock.js';
-import { HostKey, hostIdOf, isSignedBy } from '../../core/crypto/host-key.js';
+import { computeHostId, HostKey, isSignedBy } from '../../core/crypto/host-key.js';
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import { parseEndpoint } from '../../core/ip.js';
 import { readGroup } from '../../core/multicast-group.js';
 import { type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
-import { decodeNames, encodeNames } from '../../dns/name-pages.js';
+import { decodeNames, encodeNames } from '../../dns/name-records.js';
 import { DropReason } from '../../fastdp/drop-reason.js';
 import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.js';
-import { deriveEpochKeys, factoryOf } from '../../fastdp/keys/epoch-keys.js';
+import { deriveEpochKeys, getAeadFactory } from '../../fastdp/keys/epoch-keys.js';
 import { PairKeys } from '../../fastdp/keys/pair-keys.js';
 import { writeRecordHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import * as pages from '../../mesh/book/page.js';
-import { Standings } from '../../mesh/book/standing.js';
-import { decodeGossip, encodeGossip, TAG } from '../../mesh/control-message.js';
-import { answerDigests, compareState } from '../../mesh/gossip/digests.js';
-import { type AnyChannel, NO_SENDER } from '../../mesh/gossip-channel.js';
+import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
+import { createCompareMessage, respondToDigests } from '../../mesh/gossip/digests.js';
+import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
 import * as lan from '../../mesh/lan/lan-announcement.js';
-import { doorkeeperFor } from '../../mesh/members/doorkeeper.js';
+import { handshakeCredentialsFor } from '../../mesh/members/doorkeeper.js';
 import { Members } from '../../mesh/members/members.js';
 import { decodeMessage, encodeMessage, partsOf } from '../../mesh/members/messages.js';
 import { readRoster, writeRoster } from '../../mesh/members/roster.js';
-import { Pairing } from '../../mesh/pair/pair-key-exchange.js';
+import { PairKeyExchange } from '../../mesh/pair/pair-key-exchange.js';
 import * as claims from '../../mesh/peer/duplicate-peer-name.js';
-import { FRESH_KEYS_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
+import { REKEY_INTERVAL_MS } from '../../mesh/peer/rekeying.js';
+import { PeerStateTracker } from '../../mesh/records/peer-state.js';
+import * as pages from '../../mesh/records/record.js';
 import * as changes from '../../mesh/topology/changes-codec.js';
-import { decodeNeeds, encodeNeeds } from '../../multicast/host-needs.js';
-import { decodeRecords, encodeRecords } from '../../policy/allow/shared-rules.js';
-import { HostFacts } from '../../router/peers/host-facts.js';
+import { decodeGroupRecord, encodeGroupRecord } from '../../multicast/group-subscriptions.js';
+import { decodeRuleRecords, encodeRuleRecords } from '../../policy/allow/shared-rules.js';
+import { RouterInfoExchange } from '../../router/peers/router-info.js';
 import { loadAead, loadAegis } from '../../sys/crypto/load-aead.js';
 import { ConnectionRig } from '../sim/world/connection-rig.js';
 import { requireAegis } from '../support/requirements.js';
@@ -75,12 +75,12 @@ function scriptedRandom(numbers: readonly string[], id = '0'): Random {
  * Runs a router component against a stub record store and returns the records it publishes, keyed
  * by record type.
  */
-function publishedRecords(write: (book: pages.PageBook) => void): object {
+function publishedRecords(write: (book: pages.RecordPubSub) => void): object {
   const contents: Record<number, Uint8Array> = {};
   write({
-    follow: () => {},
-    isAuthor: () => true,
-    write: (subject, _number, content) => {
+    subscribe: () => {},
+    isOrigin: () => true,
+    publish: (subject, _number, content) => {
       contents[subject] = content;
     },
   });
@@ -93,7 +93,7 @@ function session(input: Input): object {
     const rig = new ConnectionRig({
       outbound: at === 0,
       identity: { name: parsePeerName(name), nickname, uid: BigInt(uid), shortId: null },
-      doorkeeper: doorkeeperFor(keyOf(end), passwordOf(input)),
+      credentials: handshakeCredentialsFor(keyOf(end), passwordOf(input)),
       maxVersion: 3,
       ciphers: ['aes-256-gcm'],
       random: scriptedRandom(Object.values(random), conn_id),
@@ -125,7 +125,7 @@ function session(input: Input): object {
   };
   carry();
   sendMessage();
-  for (let nowMs = 30_000; nowMs <= FRESH_KEYS_INTERVAL_MS; nowMs += 30_000) {
+  for (let nowMs = 30_000; nowMs <= REKEY_INTERVAL_MS; nowMs += 30_000) {
     for (const { rig } of ends) rig.advanceTo(nowMs);
     carry();
   }
@@ -184,17 +184,17 @@ function members(input: Input): object {
 }
 
 function digests({ channel: name, count, parts }: Input): object {
-  const channelOf = (all: [string, string][]): AnyChannel => {
+  const channelOf = (all: [string, string][]): PartialGossipChannel => {
     const sums = new Map(all.map(([key, sum]) => [parsePeerName(key), BigInt(sum)]));
     return { name, parts: { digests: () => sums, stateOf: () => null } };
   };
   const [ours, theirs] = [channelOf(Object.entries(parts)), channelOf([])];
-  const replyOf = (channel: AnyChannel, payload: Uint8Array): Uint8Array => {
-    const [answer] = answerDigests(payload, new Map([[name, channel]]));
+  const replyOf = (channel: PartialGossipChannel, payload: Uint8Array): Uint8Array => {
+    const [answer] = respondToDigests(payload, new Map([[name, channel]]));
     return concatBytes(...(answer?.reply?.encode() ?? []));
   };
-  const compare = concatBytes(...compareState(ours, count).encode());
-  const ask = replyOf(ours, concatBytes(...compareState(theirs, count).encode()));
+  const compare = concatBytes(...createCompareMessage(ours, count).encode());
+  const ask = replyOf(ours, concatBytes(...createCompareMessage(theirs, count).encode()));
   return { compare, ask_if_the_neighbour_has_nothing: ask, its_want: replyOf(theirs, ask) };
 }
 
@@ -216,9 +216,9 @@ function topology(input: Input): object {
       kind: 'changes',
       name,
       version,
-      uidMark: changes.uidMark(uid),
+      uidMark: changes.truncateUid(uid),
       since: BigInt(input.changes_since),
-      sum: changes.sumOfEntry(entry),
+      sum: changes.entryChecksum(entry),
       gone: input.removed.map(parsePeerName),
       links,
     },
@@ -238,13 +238,13 @@ function datagram(input: Input): object {
   writeU48(plain, 0, sender);
   const [source, destination] = [parsePeerName(input.source), parsePeerName(input.destination)];
   plain.set(frame, writeRecordHeader(plain, 16, source, destination, frame.length));
-  const sealer = new SendKeys(keys(), factoryOf(ciphers, cipher));
+  const sealer = new SendKeys(keys(), getAeadFactory(ciphers, cipher));
   let sealed = plain;
   for (let i = 0; i <= counter; i++) {
     sealed = plain.slice();
     sealer.seal(sealed, 0, 14 + frame.length);
   }
-  const opener = new ReceiveKeys(keys(), factoryOf(ciphers, cipher));
+  const opener = new ReceiveKeys(keys(), getAeadFactory(ciphers, cipher));
   assert.equal(opener.open(sealed.slice(), 0, sealed.length), DropReason.none);
   return { key: keys().key, salt: keys().salt, datagram: sealed };
 }
@@ -261,19 +261,19 @@ function pair({ asker, answerer }: Input): object {
   ].map(([own, other]) => {
     const name = parsePeerName(own.name);
     const endpoint = parseEndpoint(own.address) ?? assert.fail('no address');
-    const pairing = new Pairing(
+    const pairing = new PairKeyExchange(
       { name, ciphers: ['aegis-256'] },
       {
         keys: { hostKey: keyOf(own), keyOf: () => keyOf(other).publicKey },
         random: scriptedRandom(own.random),
-        candidates: () => [{ ...endpoint, isSeen: true }],
+        candidates: () => [{ ...endpoint, isObserved: true }],
         onKey: (_peer, { key }) => agreed.push(key),
         onPaired: ({ linkKey }) => agreed.push(linkKey),
         onMtu: () => {},
         count: () => {},
       },
     );
-    pairing.sender = { ...NO_SENDER, unicast: (_to, payload) => sent.push(payload) > 0 };
+    pairing.sender = { ...NOOP_GOSSIP_SENDER, unicast: (_to, payload) => sent.push(payload) > 0 };
     return { name, pairing };
   }) as [Input, Input];
   a.pairing.want(b.name, 0);
@@ -299,11 +299,13 @@ function sealedFrame({ cipher, epoch, pair_key, source, destination, frame }: In
 function joining({ token_id, token_secret, password, options, host, router }: Input): object {
   const identityOf = (end: Input) => ({ hostKey: keyOf(end), name: parsePeerName(end.name) });
   const identity = identityOf(router);
-  const issuer = hostIdOf(identity.name, identity.hostKey.publicKey);
+  const issuer = computeHostId(identity.name, identity.hostKey.publicKey);
   const token = { id: fromHex(token_id), secret: fromHex(token_secret), issuer };
-  const asking = new JoinExchange(askRouter(token, identityOf(host), scriptedRandom(host.random)));
-  const door = { identity, find: () => token.secret, letIn: () => ({ password, options }) };
-  const answering = new JoinExchange(answerHost(door, scriptedRandom(router.random)));
+  const asking = new JoinExchange(
+    runJoinInitiator(token, identityOf(host), scriptedRandom(host.random)),
+  );
+  const door = { identity, find: () => token.secret, admit: () => ({ password, options }) };
+  const answering = new JoinExchange(runJoinResponder(door, scriptedRandom(router.random)));
   const writes = [asking.handleBytes()];
   for (const end of [answering, asking, answering]) writes.push(end.handleBytes(writes.at(-1)));
   asking.handleBytes(writes.at(-1));
@@ -324,15 +326,15 @@ function roundTrip<T>(
 
 const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '4.2 password': (input) => {
-    const { door, secret } = passwordOf(input);
+    const { psk: door, secret } = passwordOf(input);
     const options = { name: 1 as PeerName, hostKey: new HostKey(new Uint8Array(32)) };
-    const modules = { random: scriptedRandom([]), wallMs: () => 0 };
-    const { rosterId } = new Members({ ...options, password: passwordOf(input) }, modules);
+    const deps = { random: scriptedRandom([]), wallMs: () => 0 };
+    const { rosterId } = new Members({ ...options, password: passwordOf(input) }, deps);
     return { door, secret: secret ?? undefined, first_roster_id: rosterId };
   },
   '4.3 host key': (input) => {
     const { publicKey } = keyOf(input);
-    return { host_key: publicKey, id: hostIdOf(parsePeerName(input.name), publicKey) };
+    return { host_key: publicKey, id: computeHostId(parsePeerName(input.name), publicKey) };
   },
   '4.4 session': session,
   '5.2 roster': roster,
@@ -340,8 +342,11 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '6.1 gossip': ({ channel, source, destination, payload }) => {
     const common = { channel, source: parsePeerName(source), payload: fromHex(payload) };
     const [tag, message] = destination
-      ? [TAG.gossipUnicast, { ...common, kind: 'unicast', destination: parsePeerName(destination) }]
-      : [TAG.gossip, { ...common, kind: 'gossip' }];
+      ? [
+          CONTROL_TAG.gossipUnicast,
+          { ...common, kind: 'unicast', destination: parsePeerName(destination) },
+        ]
+      : [CONTROL_TAG.gossip, { ...common, kind: 'gossip' }];
     const { bytes } = roundTrip(message, encodeGossip, (all) => decodeGossip(tag, all));
     return { bytes: concatBytes(Uint8Array.of(tag), bytes) };
   },
@@ -349,36 +354,41 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '7.2 topology': topology,
   '8.1 page': ({ seed, author, content, ...rest }) => {
     const unsigned = { ...rest, author: parsePeerName(author), content: fromHex(content) };
-    const page = { ...unsigned, signature: pages.signPage(keyOf({ seed }), unsigned) };
-    assert.ok(pages.isPageSignedBy(keyOf({ seed }).publicKey, page, isSignedBy));
-    const encode = (all: pages.Page[]) => concatBytes(...pages.encodePages(all));
-    return { ...roundTrip([page], encode, pages.decodePages), digest: pages.digestOfPage(page) };
+    const page = { ...unsigned, signature: pages.signRecord(keyOf({ seed }), unsigned) };
+    assert.ok(pages.isRecordSignedBy(keyOf({ seed }).publicKey, page, isSignedBy));
+    const encode = (all: pages.SignedRecord[]) => concatBytes(...pages.encodeSignedRecords(all));
+    return {
+      ...roundTrip([page], encode, pages.decodeSignedRecords),
+      digest: pages.recordDigest(page),
+    };
   },
   '8.2 names': ({ names }) => {
     const origin = 1 as PeerName;
     const entries = names.map((name: Input) => ({ ...name, origin, tombstone: 0 }));
     const content = roundTrip(entries, encodeNames, (bytes) => decodeNames(bytes, origin));
-    return { [pages.SUBJECT.names]: content.bytes };
+    return { [pages.HOST_RECORD_TYPE.names]: content.bytes };
   },
   '8.2 groups': ({ uid, groups, reason }) => {
     const read = (hex: string) => readGroup(fromHex(hex), 0, hex.length === 8 ? 4 : 6);
     const said = { uid: BigInt(uid), needs: reason ?? new Set(groups.map(read)) };
-    return { [pages.SUBJECT.groups]: roundTrip(said, encodeNeeds, decodeNeeds).bytes };
+    return {
+      [pages.HOST_RECORD_TYPE.groups]: roundTrip(said, encodeGroupRecord, decodeGroupRecord).bytes,
+    };
   },
   '8.2 rules': ({ records }) => ({
-    [pages.SUBJECT.rules]: roundTrip(records, encodeRecords, decodeRecords).bytes,
+    [pages.HOST_RECORD_TYPE.rules]: roundTrip(records, encodeRuleRecords, decodeRuleRecords).bytes,
   }),
   '8.2 standing': ({ uid, state, absent }) =>
     publishedRecords((book) => {
-      const modules = { book, uidOf: () => BigInt(uid), nowMs: () => 0, onNews: () => {} };
-      const standings = new Standings({ ...modules, self: 1 as PeerName });
-      standings.say(state);
+      const deps = { records: book, uidOf: () => BigInt(uid), nowMs: () => 0, onChange: () => {} };
+      const standings = new PeerStateTracker({ ...deps, self: 1 as PeerName });
+      standings.publishState(state);
       standings.dismiss(parsePeerName(absent), 'removed');
     }),
   '8.2 facts': ({ version, started, looped_ports }) =>
     publishedRecords((book) => {
       const clock = { nowMs: () => 0, wallMs: () => started * 1000 } as Clock;
-      new HostFacts(1 as PeerName, version, book, clock).review(looped_ports);
+      new RouterInfoExchange(1 as PeerName, version, book, clock).publish(looped_ports);
     }),
   '9.2 datagram': datagram,
   '10.1 pair': pair,
@@ -387,7 +397,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
     const claim = { kind, name: parsePeerName(name), uid: BigInt(uid), about: BigInt(about) };
     const message = { ...claim, seniorityMs: seniority, nickname, proof: new Uint8Array(64) };
     const { bytes } = roundTrip(message, claims.encodeNameMessage, claims.decodeNameMessage);
-    return { message: bytes, name_taken: claims.encodeRefusal(address, bytes) };
+    return { message: bytes, name_taken: claims.encodeNameRefusal(address, bytes) };
   },
   '12 join': joining,
   '13 announcement': ({ door, name, port, time }) => {
@@ -433,9 +443,9 @@ for (const [format, make] of Object.entries(FORMATS)) {
 }
 
 test('control message tags and record types keep their assigned numbers', () => {
-  const { members, nameTaken, freshKeys } = TAG;
+  const { members, nameTaken, freshKeys } = CONTROL_TAG;
   assert.deepEqual([members, nameTaken, freshKeys], [8, 9, 10]);
-  const { roundTrips, ruleFault, routes, versionLimit } = pages.SUBJECT;
+  const { roundTrips, ruleFault, routes, versionLimit } = pages.HOST_RECORD_TYPE;
   assert.deepEqual([roundTrips, ruleFault, routes, versionLimit], [5, 17, 18, 140]);
 });
 

@@ -11,7 +11,7 @@ import { errorText, RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr, type Ip } from '../../core/ip.js';
 import { formatMac, type Mac } from '../../core/mac.js';
 import type { HostRoutes } from '../../host/routes/host-routes.js';
-import { type ArpAnswer, ArpProbeSocket } from '../../sys/ethernet/arp-probe.js';
+import { ArpProbeSocket, type ArpReply } from '../../sys/ethernet/arp-probe.js';
 
 /**
  * The default probe timeout. A reply from a host at the same site takes one or two milliseconds.
@@ -45,14 +45,14 @@ const MAX_OWNERS = 16;
 const WARNING_KEY = 'address probes';
 
 export interface ProbeSocket {
-  ask(address: Ip): void;
-  receive(): ArpAnswer[];
+  probe(address: Ip): void;
+  receive(): ArpReply[];
   close(): void;
 }
 
 export interface AddressProbesDeps {
   readonly env: Env;
-  readonly host: { readonly routes: Pick<HostRoutes, 'machineWith'> };
+  readonly host: { readonly routes: Pick<HostRoutes, 'describeUnderlayOwner'> };
   /** Overrides the probe socket in tests. */
   readonly open?: () => ProbeSocket;
   readonly sleep?: (ms: number) => Promise<void>;
@@ -81,7 +81,7 @@ export class AddressProbes {
    * Called for a reply that arrives after the timeout, when the address may already have been
    * allocated.
    */
-  onLateAnswer: (reply: ArpAnswer) => void = () => {};
+  onLateReply: (reply: ArpReply) => void = () => {};
 
   constructor(bridge: string, deps: AddressProbesDeps) {
     this.#deps = deps;
@@ -95,7 +95,7 @@ export class AddressProbes {
    * @param next Returns up to `count` addresses that are likely to be allocated next, so that they
    *   can be probed in advance.
    */
-  async whoUses(
+  async findOwner(
     address: Ip,
     next: (count: number) => readonly Ip[] = () => [],
     waitMs = WAIT_MS,
@@ -124,7 +124,7 @@ export class AddressProbes {
   }
 
   /** Probes an address, and returns every MAC address that replies. */
-  async usersOf(address: Ip): Promise<readonly Mac[]> {
+  async findAllOwners(address: Ip): Promise<readonly Mac[]> {
     this.#awaited.add(address);
     this.#probe([address]);
     await this.#sleep(WAIT_MS);
@@ -139,11 +139,11 @@ export class AddressProbes {
    * Like `findOwner`, but retries for a few seconds while the address is in use, because a
    * container that has just exited may still reply.
    */
-  async whoUsesForLong(address: Ip): Promise<Mac | null> {
+  async findOwnerWithRetry(address: Ip): Promise<Mac | null> {
     const untilMs = this.#deps.env.clock.nowMs() + RETRY_PERIOD_MS;
     for (;;) {
       this.forget(address);
-      const mac = await this.whoUses(address, () => [], FIXED_WAIT_MS);
+      const mac = await this.findOwner(address, () => [], FIXED_WAIT_MS);
       if (mac === null || this.#deps.env.clock.nowMs() >= untilMs) return mac;
       await this.#sleep(PAUSE_MS);
     }
@@ -154,12 +154,12 @@ export class AddressProbes {
    * @throws {RequestError} `address-in-use` if it is.
    */
   async expectUnused(cidr: Cidr): Promise<void> {
-    const owner = this.#deps.host.routes.machineWith(cidr.address);
+    const owner = this.#deps.host.routes.describeUnderlayOwner(cidr.address);
     if (owner !== null) {
       const text = `cannot use ${formatCidr(cidr)}: it is the address of ${owner}`;
       throw new RequestError('address-in-use', text, 409);
     }
-    const mac = await this.whoUsesForLong(cidr.address);
+    const mac = await this.findOwnerWithRetry(cidr.address);
     if (mac === null) return;
     const text = `${formatCidr(cidr)} is already in use by an interface with MAC ${formatMac(mac)}; detach that interface first, or use the anycast option to share the address`;
     throw new RequestError('address-in-use', text, 409);
@@ -202,7 +202,7 @@ export class AddressProbes {
       if (!this.#probedMs.has(reply.address)) continue;
       const users = this.#replies.get(reply.address) ?? new Set();
       if (users.size < MAX_OWNERS) this.#replies.set(reply.address, users.add(reply.mac));
-      if (!this.#awaited.has(reply.address)) this.onLateAnswer(reply);
+      if (!this.#awaited.has(reply.address)) this.onLateReply(reply);
     }
   }
 
@@ -222,7 +222,7 @@ export class AddressProbes {
     for (const address of addresses) {
       this.forget(address);
       const isSent = this.#withSocket((socket) => {
-        socket.ask(address);
+        socket.probe(address);
         return true;
       });
       if (isSent === null) return;

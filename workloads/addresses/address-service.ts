@@ -14,24 +14,33 @@ import { formatIpv4, type Ipv4, toCidr, toIpv4Cidr } from '../../core/ipv4.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { StoredState } from '../../core/stored-state.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostModules } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-modules.js';
 import { Allocator } from '../../ipam/allocator.js';
-import { EXPOSE_IDENT, type IpamMeshView, type StrandedStatus } from '../../ipam/interfaces.js';
+import {
+  EXPOSE_IDENT,
+  type IpamMeshView,
+  type StrandedAddressStatus,
+} from '../../ipam/interfaces.js';
 import { IpamRunner } from '../../ipam/io/runner.js';
-import { readClocks } from '../../ipam/io/standstill.js';
+import { readClocks } from '../../ipam/io/stall-detection.js';
 import type { KeyBook } from '../../mesh/members/key-book.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import type { BookRunner } from '../registry/book-runner.js';
+import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { WorkloadStore } from '../registry/workload-store.js';
 import type { AddressesState } from '../state.js';
 import type { AddressProbes } from './address-probes.js';
-import { filedHolders, findPreClaims, findUsed, leftAddresses } from './addresses-in-use.js';
+import {
+  abandonedAddresses,
+  findConfiguredAddresses,
+  findPreClaims,
+  storedAddressOwners,
+} from './addresses-in-use.js';
 import type { IpamControl } from './ipam-control.js';
 import { IpamFileStore } from './ipam-store.js';
-import { keptRange } from './kept-range.js';
 import type { IpamConfig } from './options.js';
 import { formatRenumbered, type Renumbering } from './renumber.js';
 import type { IpamReportInput } from './report.js';
+import { toStoredRange } from './stored-range.js';
 
 /**
  * How often to check whether unmanaged addresses, which no allocator assigned, are still in use.
@@ -53,8 +62,8 @@ export interface AddressServiceDeps {
   /** The members' keys, or null if the network has no password. */
   readonly members: KeyBook | null;
   readonly host: HostNetwork;
-  readonly hostModules: HostModules;
-  readonly workloads: BookRunner;
+  readonly hostDeps: HostDeps;
+  readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: Pick<WorkloadStore, 'leasedAddresses'>;
   readonly store: StoredState<AddressesState>;
   readonly probes: AddressProbes;
@@ -67,7 +76,7 @@ export class AddressService implements IpamControl {
   /** The whole allocation range. */
   readonly universe;
   readonly runner: IpamRunner;
-  readonly workloads: BookRunner;
+  readonly workloads: WorkloadRegistryRunner;
   readonly #deps: AddressServiceDeps;
   readonly #store: IpamFileStore;
   readonly #localPeer: PeerName;
@@ -75,7 +84,7 @@ export class AddressService implements IpamControl {
   #endChecks: () => void = () => {};
   #lastUnmanagedCheckMs = 0;
   /** Local addresses that lie in another peer's range and are waiting to be renumbered. */
-  #stranded: readonly StrandedStatus[] = [];
+  #stranded: readonly StrandedAddressStatus[] = [];
   #renumbering: Renumbering | null = null;
   #isRenumbering = false;
   /** Whether external traffic to local workloads keeps its source address. */
@@ -97,9 +106,9 @@ export class AddressService implements IpamControl {
       uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
       isReachable: (peer) => mesh.canReach(peer),
       targetCount: deps.targetCount,
-      isCloned: () => mesh.isNameInDoubt(clock.nowMs()),
-      isExcused: (peer) => mesh.isExcused(peer),
-      admitsOriginals: () => mesh.admitsOriginals(),
+      isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
+      isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),
+      admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
     };
     const { universe, defaultSubnet, init, reclaimAfterMs } = config;
     const uid = random.uint64() || 1n;
@@ -117,7 +126,7 @@ export class AddressService implements IpamControl {
         random,
         mesh: view,
         keys: deps.members,
-        hasEnded: (ident) => workloads.book.isResting(ident),
+        hasEnded: (ident) => workloads.registry.isResting(ident),
       },
     );
     this.runner = new IpamRunner({
@@ -127,7 +136,7 @@ export class AddressService implements IpamControl {
       log,
       readClocks,
       prober: deps.probes,
-      twins: deps.hostModules.twins,
+      twins: deps.hostDeps.twins,
     });
     this.runner.onArrived = (stranded) => {
       this.#stranded = stranded;
@@ -135,7 +144,7 @@ export class AddressService implements IpamControl {
       else void this.#renumber();
     };
     mesh.dataHold = () => this.#dataHold();
-    deps.probes.onLateAnswer = (answer) => this.runner.noteStranger(answer);
+    deps.probes.onLateReply = (answer) => this.runner.recordUnmanaged(answer);
     this.workloads = workloads;
   }
 
@@ -145,11 +154,11 @@ export class AddressService implements IpamControl {
    * @throws {WeaveError} If the state cannot be loaded, for example `state-newer`.
    */
   async start(): Promise<void> {
-    const { mesh, host, hostModules, workloads } = this.#deps;
+    const { mesh, host, hostDeps, workloads } = this.#deps;
     const { scheduler } = this.#deps.env;
     const snapshot = this.#store.load();
-    const storedOwners = filedHolders(snapshot, this.#deps.workloadStore.leasedAddresses());
-    const { claims, ports } = await findPreClaims(host, storedOwners, hostModules.twins);
+    const storedOwners = storedAddressOwners(snapshot, this.#deps.workloadStore.leasedAddresses());
+    const { claims, ports } = await findPreClaims(host, storedOwners, hostDeps.twins);
     this.runner.start(snapshot, claims, mesh.registerChannel(this.runner.channel));
     workloads.use({ addresses: this.runner });
     const watched = this.runner.list().filter((holder) => holder.watched);
@@ -166,13 +175,13 @@ export class AddressService implements IpamControl {
    */
   async expectRunning(ident: string): Promise<void> {
     const { workloads } = this;
-    const { engines } = this.#deps.hostModules;
+    const { engines } = this.#deps.hostDeps;
     const isRunning = (): Promise<boolean> =>
       engines.find(ident).then(
         (found) => found !== null,
         (error) => errorCode(error) !== 'container-not-running',
       );
-    if (!workloads.book.mayRun(ident) && !(await isRunning())) {
+    if (!workloads.registry.mayRun(ident) && !(await isRunning())) {
       throw new RequestError('ipam-cancelled', `${ident} is not running`);
     }
     workloads.expect(ident);
@@ -185,7 +194,7 @@ export class AddressService implements IpamControl {
   }
 
   report(): IpamReportInput {
-    const { range } = this.#deps.hostModules.twins;
+    const { range } = this.#deps.hostDeps.twins;
     return {
       ipv6Range: range && formatCidr(range),
       renumbered: (this.#renumbering?.recent ?? []).map(formatRenumbered),
@@ -234,14 +243,14 @@ export class AddressService implements IpamControl {
   async #releaseMoved(): Promise<void> {
     const { duplicates } = this.runner.status();
     if (duplicates.length === 0) return;
-    const { host, hostModules } = this.#deps;
+    const { host, hostDeps } = this.#deps;
     const { log } = this.#deps.env;
     const held = duplicates.map(({ ident, cidr }) => ({ ident, cidr: toCidr(cidr) }));
-    const used = await findUsed(host, hostModules.twins);
-    for (const { ident, address } of leftAddresses(held, used)) {
+    const used = await findConfiguredAddresses(host, hostDeps.twins);
+    for (const { ident, address } of abandonedAddresses(held, used)) {
       if (this.runner.holderOf(address) !== ident) continue;
       log.info('released an address that moved to another host', {
-        address: address,
+        address,
         holder: ident,
       });
       await this.runner.free(ident, address);
@@ -254,13 +263,13 @@ export class AddressService implements IpamControl {
     probes.collect();
     if (clock.nowMs() - this.#lastUnmanagedCheckMs < UNMANAGED_CHECK_INTERVAL_MS) return;
     this.#lastUnmanagedCheckMs = clock.nowMs();
-    await this.runner.lookForStrangers((address) => probes.usersOf(address));
+    await this.runner.reprobeUnmanaged((address) => probes.findAllOwners(address));
   }
 
   #saveRange(): void {
     const { store } = this.#deps;
     const isUsed = this.runner.list().some(({ ident }) => ident !== EXPOSE_IDENT);
-    const range = keptRange(this.#config, isUsed);
+    const range = toStoredRange(this.#config, isUsed);
     if (!isDeepStrictEqual(range, store.state.range)) store.update({ range });
   }
 
@@ -272,12 +281,12 @@ export class AddressService implements IpamControl {
     const own = this.runner.status().entries.filter(({ peer }) => peer === this.#localPeer);
     // Ring entries never wrap around the end of the address space, because such a range is split in
     // two.
-    const { host, hostModules } = this.#deps;
+    const { host, hostDeps } = this.#deps;
     const ranges = own.flatMap(({ token, size }) => {
       const ends = [token, token + size - 1].map((end) => {
         return { address: formatIpv4(end as Ipv4), prefixLength: 32 };
       });
-      const twins = ends.flatMap((end) => hostModules.twins.of(end) ?? []);
+      const twins = ends.flatMap((end) => hostDeps.twins.toIpv6(end) ?? []);
       return [ends, twins].filter(({ length }) => length > 0).map(rangeText);
     });
     await host.keepSourcesTo(ranges);

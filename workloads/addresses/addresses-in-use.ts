@@ -2,11 +2,11 @@
 
 import { type Cidr, type Ip, parseCidr } from '../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../core/ipv4.js';
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { PortSecurity } from '../../host/firewall/port-security.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import { isOwnPort } from '../../host/linux/interface-names.js';
-import { EXPOSE_IDENT, type IpamSnapshot, type PreClaim } from '../../ipam/interfaces.js';
+import { isWeavePort } from '../../host/linux/interface-names.js';
+import { EXPOSE_IDENT, type ExistingAllocation, type IpamSnapshot } from '../../ipam/interfaces.js';
 import { MAX_WORKLOAD_ADDRESSES } from '../registry/connect.js';
 
 export type InspectedHost = Pick<HostNetwork, 'bridgeState' | 'attachments'> & {
@@ -21,7 +21,7 @@ type StoredOwners = ReadonlyMap<Ip, { readonly ident: string; readonly watched: 
  * @param leased The CIDRs leased to container engines. Engines keep the addresses of stopped
  *   containers, so these are not released when a container exits.
  */
-export const filedHolders = (
+export const storedAddressOwners = (
   snapshot: IpamSnapshot | null,
   leased: readonly string[],
 ): StoredOwners =>
@@ -49,9 +49,9 @@ export const filedHolders = (
 export async function findPreClaims(
   host: InspectedHost,
   storedOwners: StoredOwners,
-  twins: Ipv6Twins,
-): Promise<{ readonly claims: PreClaim[]; readonly ports: ReadonlyMap<string, string> }> {
-  const claims: PreClaim[] = [];
+  twins: Ipv6Mapping,
+): Promise<{ readonly claims: ExistingAllocation[]; readonly ports: ReadonlyMap<string, string> }> {
+  const claims: ExistingAllocation[] = [];
   const ports = new Map<string, string>();
   const addressesIn = (cidrs: readonly string[]) => twins.allocated(cidrs.map(parseCidr));
   for (const cidr of addressesIn((await host.bridgeState()).cidrs)) {
@@ -61,13 +61,13 @@ export async function findPreClaims(
   const present = new Set(attachments.map(({ ident }) => ident));
   const podAddresses = host.portSecurity.addressesByPort();
   for (const { ident: found, portName, cidrs } of attachments) {
-    const allowed = podAddresses.get(portName)?.map((address) => twins.ipv4Of(address));
+    const allowed = podAddresses.get(portName)?.map((address) => twins.toIpv4(address));
     let unrecorded = 0;
     for (const cidr of addressesIn(cidrs)) {
       if (allowed?.includes(cidr.address) === false) continue;
       const owner = storedOwners.get(cidr.address);
       // workloads/vms/ claims the addresses on external ports under a different ID.
-      if (owner === undefined && !isOwnPort(portName)) continue;
+      if (owner === undefined && !isWeavePort(portName)) continue;
       if (owner === undefined && ++unrecorded > MAX_WORKLOAD_ADDRESSES) continue;
       const { ident, watched } = owner ?? { ident: found, watched: true };
       if (ident !== found && present.has(ident)) continue;
@@ -82,9 +82,9 @@ export async function findPreClaims(
  * Returns the addresses currently configured on this host's interfaces, by owner, in the
  * allocator's IPv4 form.
  */
-export async function findUsed(
+export async function findConfiguredAddresses(
   host: Pick<HostNetwork, 'bridgeState' | 'attachments'>,
-  twins: Ipv6Twins,
+  twins: Ipv6Mapping,
 ): Promise<ReadonlyMap<string, readonly Ip[]>> {
   const used = new Map<string, Ip[]>();
   const note = (ident: string, cidrs: readonly string[]): void => {
@@ -100,7 +100,7 @@ export async function findUsed(
  * Returns the allocated addresses that are no longer on their owner's interface. Owners without an
  * interface are skipped, because they may be about to start or may use the address elsewhere.
  */
-export function leftAddresses(
+export function abandonedAddresses(
   held: readonly { readonly ident: string; readonly cidr: Cidr }[],
   used: ReadonlyMap<string, readonly Ip[]>,
 ): { readonly ident: string; readonly address: Ip }[] {

@@ -13,28 +13,28 @@ import type { Env } from '../../core/env.js';
 import { RequestError } from '../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../core/ip.js';
 import { toIpv4, toIpv4Cidr } from '../../core/ipv4.js';
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
-import type { RequestOptions } from '../../ipam/io/runner.js';
-import { contains, hostRangeOf } from '../../ipam/space/range.js';
+import type { IpamRequestOptions } from '../../ipam/io/runner.js';
+import { cidrToHostRange, rangeContains } from '../../ipam/space/range.js';
 import type { AttachOptions, ExposeOptions } from '../attach-control.js';
-import type { BookRunner } from '../registry/book-runner.js';
+import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { WeaveAttach } from '../registry/weave-attach.js';
 import { type AddressArgument, parseAddressArguments, parseNetwork } from './address-arguments.js';
 import type { AddressProbes } from './address-probes.js';
 import type { AddressService } from './address-service.js';
 
-export interface AddressingDeps {
+export interface AddressAssignerDeps {
   readonly env: Env;
   /** The address service, or null if IPAM is disabled. */
   readonly ipam: Pick<AddressService, 'defaultSubnet' | 'runner'> | null;
   readonly host: HostNetwork;
   readonly weaveAttach: WeaveAttach;
-  readonly workloads: Pick<BookRunner, 'expect' | 'identify'>;
+  readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'identify'>;
   readonly probes: Pick<AddressProbes, 'expectUnused'>;
-  readonly twins: Ipv6Twins;
+  readonly twins: Ipv6Mapping;
 }
 
 interface AddressOwner {
@@ -54,16 +54,16 @@ export interface ChangedWorkload {
   readonly isLast: boolean;
 }
 
-type ObtainOptions = RequestOptions & { readonly anycast?: boolean };
+type ObtainOptions = IpamRequestOptions & { readonly anycast?: boolean };
 
-export class Addressing {
-  readonly #deps: AddressingDeps;
+export class AddressAssigner {
+  readonly #deps: AddressAssignerDeps;
   /**
    * Serialises attach and detach operations per workload. BOUNDED by the number of API connections.
    */
   readonly #queue = new SerialQueue();
 
-  constructor(deps: AddressingDeps) {
+  constructor(deps: AddressAssignerDeps) {
     this.#deps = deps;
   }
 
@@ -74,7 +74,7 @@ export class Addressing {
   async attach(
     target: string,
     args: readonly string[],
-    options: AttachOptions & RequestOptions,
+    options: AttachOptions & IpamRequestOptions,
   ): Promise<ChangedWorkload> {
     const { host, weaveAttach, workloads } = this.#deps;
     const { log } = this.#deps.env;
@@ -85,7 +85,7 @@ export class Addressing {
     const cidrs = await this.#withAddresses(wanted, owner, options, async (cidrs) => {
       const attached = await weaveAttach.attach(target, cidrs, options);
       workloads.expect(id, portName);
-      for (const clash of host.routes.clashes(attached)) {
+      for (const clash of host.routes.conflicts(attached)) {
         log.warn('attached address conflicts with a host route', { target, clash });
       }
       return attached;
@@ -128,7 +128,7 @@ export class Addressing {
    */
   async expose(
     args: readonly string[],
-    options: ExposeOptions & RequestOptions,
+    options: ExposeOptions & IpamRequestOptions,
   ): Promise<readonly string[]> {
     const { host } = this.#deps;
     const wanted = this.#parse(args);
@@ -161,7 +161,7 @@ export class Addressing {
     const wanted = parseAddressArguments(args);
     for (const argument of wanted) {
       const cidr = argument.kind === 'exact' ? argument.cidr : argument.subnet;
-      const ipv4 = cidr && this.#deps.twins.expectIpv4Of(cidr);
+      const ipv4 = cidr && this.#deps.twins.requireIpv4Cidr(cidr);
       if (ipv4 !== null && argument.kind === 'any') parseNetwork(formatCidr(ipv4));
     }
     if (this.#deps.ipam === null && wanted.some(({ kind }) => kind === 'any')) {
@@ -198,7 +198,7 @@ export class Addressing {
         return use(cidrs.map(formatCidr));
       });
     } catch (error) {
-      for (const cidr of fresh) this.#deps.ipam?.runner.giveBack(owner.ident, cidr);
+      for (const cidr of fresh) this.#deps.ipam?.runner.rollBack(owner.ident, cidr);
       throw error;
     }
   }
@@ -240,7 +240,7 @@ export class Addressing {
   /** Returns whether two addresses map to the same IPv4 address in the allocator. */
   #isSame(a: Ip, b: Ip): boolean {
     const { twins } = this.#deps;
-    return twins.ipv4Of(a) === twins.ipv4Of(b);
+    return twins.toIpv4(a) === twins.toIpv4(b);
   }
 
   /**
@@ -253,17 +253,18 @@ export class Addressing {
     for (const argument of wanted) {
       if (argument.kind === 'exact') {
         // An IPv4 address and its derived IPv6 address are both identified by the IPv4 form.
-        const name = formatCidr(twins.expectIpv4Of(argument.cidr));
-        const cidr = present.find((one) => formatCidr(twins.expectIpv4Of(one)) === name);
+        const name = formatCidr(twins.requireIpv4Cidr(argument.cidr));
+        const cidr = present.find((one) => formatCidr(twins.requireIpv4Cidr(one)) === name);
         chosen.set(name, cidr ?? argument.cidr);
         continue;
       }
       const subnet = argument.subnet ?? (ipam as AddressService).defaultSubnet;
-      const range = hostRangeOf(toIpv4Cidr(twins.expectIpv4Of(subnet)));
+      const range = cidrToHostRange(toIpv4Cidr(twins.requireIpv4Cidr(subnet)));
       for (const cidr of present) {
         const isHeld = ipam?.runner.holderOf(cidr.address) != null;
-        const ipv4 = twins.expectIpv4Of(cidr);
-        if (isHeld && contains(range, toIpv4(ipv4.address))) chosen.set(formatCidr(ipv4), cidr);
+        const ipv4 = twins.requireIpv4Cidr(cidr);
+        if (isHeld && rangeContains(range, toIpv4(ipv4.address)))
+          chosen.set(formatCidr(ipv4), cidr);
       }
     }
     return [...chosen.values()];
@@ -276,7 +277,7 @@ export class Addressing {
     const allocated = wanted.flatMap((argument) =>
       argument.kind === 'any' ? ipam.runner.lookup(ident, argument.subnet) : [],
     );
-    const seen = new Set(chosen.map(({ address }) => twins.ipv4Of(address)));
+    const seen = new Set(chosen.map(({ address }) => twins.toIpv4(address)));
     return allocated.filter(({ address }) => {
       const isNew = !seen.has(address);
       seen.add(address);

@@ -19,29 +19,29 @@ const WARNING_KEY = 'host address';
 /** While idle, only every tenth check is performed, which is one every five seconds. */
 const IDLE_CHECK_RATIO = 10;
 
-export interface MeshFacts {
+export interface MeshSummary {
   /** The number of peers that this router is configured to connect to. */
   readonly targets: number;
   /** The number of hosts in the mesh, including this one. */
   readonly hosts: number;
   /** Whether any neighbour runs Weave Net 2, where hosts only get an address on request. */
-  readonly hasOriginals: boolean;
+  readonly hasLegacyPeers: boolean;
 }
 
-export type Step =
+export type HostAddressStep =
   | { readonly kind: 'rest' }
   /** Wait for other hosts to connect, because one of them may own the whole range. */
   | { readonly kind: 'wait' }
   | { readonly kind: 'take' };
 
-export function nextStep(
+export function nextHostAddressStep(
   exposures: readonly ExposureRecord[] | null,
   { universe, defaultSubnet }: Pick<IpamStatus, 'universe' | 'defaultSubnet'>,
-  { targets, hosts, hasOriginals }: MeshFacts,
-): Step {
+  { targets, hosts, hasLegacyPeers }: MeshSummary,
+): HostAddressStep {
   const size = Math.min(cidrSize(universe), cidrSize(defaultSubnet));
   const isCrowded = hosts > size * MAX_HOST_FRACTION;
-  if (exposures !== null || hasOriginals || isCrowded) return { kind: 'rest' };
+  if (exposures !== null || hasLegacyPeers || isCrowded) return { kind: 'rest' };
   return { kind: targets > 0 && hosts === 1 ? 'wait' : 'take' };
 }
 
@@ -49,7 +49,7 @@ export interface HostAddressDeps {
   readonly env: Env;
   readonly exposures: () => readonly ExposureRecord[] | null;
   readonly ipam: () => IpamStatus;
-  readonly mesh: () => MeshFacts;
+  readonly mesh: () => MeshSummary;
   readonly expose: (
     addresses: readonly string[],
     options: ExposeOptions & { readonly signal: AbortSignal },
@@ -57,13 +57,13 @@ export interface HostAddressDeps {
   /** Returns the remote addresses that this host currently communicates with. */
   readonly correspondents: () => readonly Ip[];
   /** Permanently disables automatic address assignment on this host. */
-  readonly renounce: () => void;
+  readonly disable: () => void;
 }
 
-export class HostAddress {
+export class HostAddressAssigner {
   readonly #deps: HostAddressDeps;
   readonly #end = new AbortController();
-  #step: Step = { kind: 'wait' };
+  #step: HostAddressStep = { kind: 'wait' };
   #idleChecks = 0;
 
   constructor(deps: HostAddressDeps) {
@@ -72,12 +72,12 @@ export class HostAddress {
   }
 
   /** The reason why no address was assigned in this run, or null. */
-  get fault(): string | null {
-    return this.#deps.env.health.of(WARNING_KEY)[0] ?? null;
+  get warning(): string | null {
+    return this.#deps.env.health.get(WARNING_KEY)[0] ?? null;
   }
 
   /** Whether an address is about to be assigned, or will be once other hosts are reachable. */
-  get isComing(): boolean {
+  get isPending(): boolean {
     return this.#deps.exposures() === null && this.#step.kind !== 'rest';
   }
 
@@ -93,7 +93,7 @@ export class HostAddress {
     const { exposures, ipam, mesh, expose } = this.#deps;
     if (this.#end.signal.aborted) return;
     if (this.#step.kind === 'rest' && ++this.#idleChecks % IDLE_CHECK_RATIO !== 0) return;
-    this.#step = nextStep(exposures(), ipam(), mesh());
+    this.#step = nextHostAddressStep(exposures(), ipam(), mesh());
     if (this.#step.kind !== 'take' || this.#findsConflict(ipam())) return;
     const options = { masquerade: false, automatic: true, signal: this.#end.signal };
     try {
@@ -124,7 +124,7 @@ export class HostAddress {
   }
 
   #giveUp(why: string): void {
-    const { renounce } = this.#deps;
+    const { disable: renounce } = this.#deps;
     const { health } = this.#deps.env;
     health.set(WARNING_KEY, `not assigning an overlay address to this host: ${why}`);
     renounce();

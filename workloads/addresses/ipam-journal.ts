@@ -13,9 +13,14 @@ import { dirname } from 'node:path';
 import { z } from 'zod';
 import { errorText } from '../../core/errors.js';
 import { STATE_VERSION } from '../../core/io/durable-file.js';
-import { syncFolder } from '../../core/io/replace-file.js';
+import { syncDirectory } from '../../core/io/replace-file.js';
 import type { IpamChange, IpamSnapshot } from '../../ipam/interfaces.js';
-import { type Holding, headSchema, holdingSchema, type SnapshotHead } from './ipam-schema.js';
+import {
+  allocationSchema,
+  type ParsedAllocation,
+  type SnapshotHead,
+  snapshotHeadSchema,
+} from './ipam-schema.js';
 
 const SUM_LENGTH = 16;
 const FLAGS =
@@ -32,17 +37,17 @@ const headerSchema = z.object({
   after: z.string().nullable(),
 });
 const changeSchema = z.object({
-  head: headSchema.optional(),
-  set: z.array(holdingSchema).optional(),
+  head: snapshotHeadSchema.optional(),
+  set: z.array(allocationSchema).optional(),
   gone: z.array(z.string()).optional(),
 });
 interface Change {
   head?: SnapshotHead;
-  set?: readonly Holding[];
+  set?: readonly ParsedAllocation[];
   gone?: readonly string[];
 }
 
-export interface JournalReading {
+export interface JournalReplayResult {
   /** The snapshot with all complete changes applied. */
   readonly snapshot: IpamSnapshot;
   readonly changes: number;
@@ -67,14 +72,14 @@ export function readJournal(
   base: string,
   snapshot: IpamSnapshot,
   link: 'base' | 'after' = 'base',
-): JournalReading {
+): JournalReplayResult {
   const lines = text.split('\n');
   const rest = lines.pop() as string;
   const owned = new Map(snapshot.owned.map((holding) => [holding.ident, holding]));
   let head: SnapshotHead = snapshotHead(snapshot);
   let sum = '';
   let changes = 0;
-  const result = (fault: JournalReading['fault'], why: string): JournalReading => ({
+  const result = (fault: JournalReplayResult['fault'], why: string): JournalReplayResult => ({
     snapshot: { ...head, owned: [...owned.values()] },
     changes,
     fault,
@@ -128,7 +133,7 @@ export class IpamJournal {
     try {
       await journal.#append({ schema: STATE_VERSION, base, after });
       // If the file is new, its directory entry must be durable as well.
-      await syncFolder(dirname(path));
+      await syncDirectory(dirname(path));
       return journal;
     } catch (error) {
       await journal.close();
@@ -142,7 +147,7 @@ export class IpamJournal {
 
   /** Appends a change, and resolves once it is on disk. */
   async append({ head, holders }: IpamChange): Promise<void> {
-    const set: Holding[] = [];
+    const set: ParsedAllocation[] = [];
     const gone: string[] = [];
     for (const [ident, holding] of holders) {
       if (holding === null) gone.push(ident);

@@ -10,11 +10,11 @@ const peerName = z
   .max(2 ** 48 - 1);
 const cidr = z.tuple([u32, z.number().int().min(0).max(32)]);
 
-export type Holding = IpamSnapshot['owned'][number];
+export type ParsedAllocation = IpamSnapshot['owned'][number];
 /** The part of a snapshot that excludes the allocated addresses. */
 export type SnapshotHead = Omit<IpamSnapshot, 'owned'>;
 
-export const holdingSchema = z.object({
+export const allocationSchema = z.object({
   ident: z.string(),
   watched: z.boolean(),
   cidrs: z.array(cidr),
@@ -22,7 +22,7 @@ export const holdingSchema = z.object({
   anycast: z.array(u32).optional(),
 });
 
-export const headSchema = z.object({
+export const snapshotHeadSchema = z.object({
   localPeer: peerName,
   universe: z.object({
     start: u32,
@@ -46,7 +46,7 @@ export interface StoredSnapshot extends IpamSnapshot {
   readonly id: string;
 }
 
-export const snapshotSchema: z.ZodType<StoredSnapshot> = headSchema.extend({
-  owned: z.array(holdingSchema),
+export const snapshotSchema: z.ZodType<StoredSnapshot> = snapshotHeadSchema.extend({
+  owned: z.array(allocationSchema),
   id: z.string(),
 });

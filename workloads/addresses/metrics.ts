@@ -3,13 +3,13 @@
  * 0 would trigger alerts. Source: docs/reference/metrics.md 2, 4.
  */
 import type { Report } from '../../api/report.js';
-import { counter, each, gauge, type MetricFamily } from '../../core/metrics.js';
+import { counter, gauge, type MetricFamily, samplesByLabel } from '../../core/metrics.js';
 
 const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
 
 export const ipamMetrics: readonly MetricFamily<Report>[] = [
   gauge('weave_ips', 'Addresses in use on this peer.', ({ IPAM: ipam }) =>
-    ipam == null ? [] : each('state', { 'local-used': ipam.ActiveIPs }),
+    ipam == null ? [] : samplesByLabel('state', { 'local-used': ipam.ActiveIPs }),
   ),
   gauge(
     'weave_max_ips',
@@ -69,7 +69,7 @@ export const ipamMetrics: readonly MetricFamily<Report>[] = [
       const ipam = own?.Ipam;
       return ipam == null
         ? []
-        : HELD_REASONS.map((reason) => [{ reason }, ipam.Held === reason ? 1 : 0]);
+        : HELD_REASONS.map((reason) => [{ reason }, ipam.PausedReason === reason ? 1 : 0]);
     },
   ),
   gauge(
@@ -78,14 +78,14 @@ export const ipamMetrics: readonly MetricFamily<Report>[] = [
     ({ WeaveNet: own }) => own?.Ipam?.RingEntries,
   ),
   counter('weave_ipam_events_total', 'Address allocator events, by type.', ({ WeaveNet: own }) =>
-    each('event', own?.Ipam?.Counters),
+    samplesByLabel('event', own?.Ipam?.Counters),
   ),
   counter(
     'weave_ipam_saves_total',
     'Writes of the allocator state to disk, by result.',
     ({ WeaveNet: own }) => {
       const ipam = own?.Ipam;
-      return each('result', ipam && { ok: ipam.Saves, failed: ipam.SaveFailures });
+      return samplesByLabel('result', ipam && { ok: ipam.Saves, failed: ipam.SaveFailures });
     },
   ),
 ];

@@ -7,16 +7,21 @@ import { parseDuration } from '../../core/duration.js';
 import { ConfigError } from '../../core/errors.js';
 import {
   type Cidr,
+  cidrsOverlap,
   formatCidr,
   isIpv6,
   isLinkLocal,
   networkOf,
-  overlaps,
   parseCidr,
 } from '../../core/ip.js';
 import { toCidr } from '../../core/ipv4.js';
-import { defaultIpv6Range, TWIN_PREFIX_BITS } from '../../core/ipv6-twins.js';
-import { checked, flag, type ValuesOf, value } from '../../core/option-spec.js';
+import { DERIVED_IPV6_PREFIX_BITS, defaultIpv6Range } from '../../core/ipv6-mapping.js';
+import {
+  checkedString,
+  flagOption,
+  type ParsedOptions,
+  valueOption,
+} from '../../core/option-spec.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../core/peer-name.js';
 import type { IpamInit } from '../../ipam/interfaces.js';
 import { parseSubnet } from '../../ipam/space/range.js';
@@ -47,12 +52,12 @@ function parseIpv6Range(text: string): Cidr | 'auto' | null {
   const cidr = parseCidr(text);
   const isUsable =
     isIpv6(cidr.address) &&
-    cidr.prefixLength <= TWIN_PREFIX_BITS &&
+    cidr.prefixLength <= DERIVED_IPV6_PREFIX_BITS &&
     !isLinkLocal(cidr) &&
-    !UNUSABLE_IPV6.some((network) => overlaps(network, cidr));
+    !UNUSABLE_IPV6.some((network) => cidrsOverlap(network, cidr));
   if (isUsable) return networkOf(cidr);
   throw new Error(
-    `expected an IPv6 network of /${TWIN_PREFIX_BITS} or shorter, such as fd12:3456:789a::/48, got "${text}"`,
+    `expected an IPv6 network of /${DERIVED_IPV6_PREFIX_BITS} or shorter, such as fd12:3456:789a::/48, got "${text}"`,
   );
 }
 
@@ -110,33 +115,33 @@ function parseReclaimAfter(text: string): number | null {
 }
 
 export const ipamOptions = {
-  'ipalloc-range': value(
-    checked(parseOptionalSubnet),
+  'ipalloc-range': valueOption(
+    checkedString(parseOptionalSubnet),
     'IP range to allocate addresses from; must match on all hosts; empty disables allocation',
     '10.32.0.0/12',
     'WEAVE_IPALLOC_RANGE',
   ),
-  'ipalloc-range6': value(
-    checked(parseIpv6Range),
+  'ipalloc-range6': valueOption(
+    checkedString(parseIpv6Range),
     'IPv6 prefix (/96 or shorter) for the IPv6 addresses derived from the range; must match on all hosts; auto generates a private prefix; empty disables IPv6',
     'auto',
     'WEAVE_IPALLOC_RANGE6',
   ),
-  'ipalloc-default-subnet': value(
-    checked(parseOptionalSubnet),
+  'ipalloc-default-subnet': valueOption(
+    checkedString(parseOptionalSubnet),
     'subnet to allocate from when a request does not specify one (default: the whole range)',
   ),
-  'ipalloc-init': value(
-    checked(parseIpamInit),
+  'ipalloc-init': valueOption(
+    checkedString(parseIpamInit),
     'how the range is initially divided: consensus[=PEERS], seed=NAME,... or observer',
     'consensus',
   ),
-  'ipalloc-reclaim-after': value(
-    checked(parseReclaimAfter),
+  'ipalloc-reclaim-after': valueOption(
+    checkedString(parseReclaimAfter),
     'reclaim the range of a peer that has been unreachable for this long; 0 = never',
     '0',
   ),
-  'ipalloc-allow-overlap': flag('start even if the range overlaps a host route'),
+  'ipalloc-allow-overlap': flagOption('start even if the range overlaps a host route'),
 };
 
 const NEED_RANGE = [
@@ -150,7 +155,10 @@ export type IpamConfig = NonNullable<ReturnType<typeof buildIpamConfig>>;
  * @param given The names of the options that were set explicitly.
  * @throws {ConfigError} If the options are inconsistent.
  */
-export function buildIpamConfig(values: ValuesOf<typeof ipamOptions>, given: ReadonlySet<string>) {
+export function buildIpamConfig(
+  values: ParsedOptions<typeof ipamOptions>,
+  given: ReadonlySet<string>,
+) {
   const universe = values['ipalloc-range'];
   const subnet = values['ipalloc-default-subnet'];
   const ipv6Range = values['ipalloc-range6'];
@@ -161,7 +169,7 @@ export function buildIpamConfig(values: ValuesOf<typeof ipamOptions>, given: Rea
     }
     return null;
   }
-  if (subnet !== null && !overlaps(subnet, universe)) {
+  if (subnet !== null && !cidrsOverlap(subnet, universe)) {
     throw new ConfigError(
       '--ipalloc-default-subnet',
       `IP address allocation default subnet ${formatCidr(subnet)} does not overlap with ` +

@@ -8,9 +8,9 @@ import type { IpamConfig } from './options.js';
  * Checks the allocation range against the host's routes.
  * @throws {RequestError} `ipalloc-overlap`, naming the range and the route.
  */
-export async function checkOverlap(config: IpamConfig, host: HostNetwork): Promise<void> {
+export async function checkRangeOverlap(config: IpamConfig, host: HostNetwork): Promise<void> {
   if (config.allowOverlap) return;
-  const [route] = host.routes.into(config.universe);
+  const [route] = host.routes.describeOverlaps(config.universe);
   if (route === undefined) return;
   throw new RequestError(
     'ipalloc-overlap',

@@ -15,12 +15,12 @@ import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { formatCidr, type Ip, networkOf, parseCidr } from '../../core/ip.js';
 import { formatIpv4 } from '../../core/ipv4.js';
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Attachment } from '../../host/linux/link-state.js';
 import type { ExposureRecord } from '../../host/routes/exposures.js';
-import { EXPOSE_IDENT, type StrandedStatus } from '../../ipam/interfaces.js';
+import { EXPOSE_IDENT, type StrandedAddressStatus } from '../../ipam/interfaces.js';
 import type { AttachControl } from '../attach-control.js';
-import type { WorkloadBook } from '../registry/workload-book.js';
+import type { WorkloadRegistry } from '../registry/workload-registry.js';
 
 /** How long to wait for a new address. After this, the old address is removed anyway. */
 const LIMIT_MS = 30_000;
@@ -33,7 +33,7 @@ const NEXT_LIMIT_MS = 1_000;
 const SHOWN_MS = 10 * 60_000;
 const MAX_SHOWN = 20;
 
-export interface Renumbered {
+export interface RenumberedWorkload {
   /** The workload's display name. */
   readonly workload: string;
   readonly before: string;
@@ -61,19 +61,19 @@ export interface RenumberDeps {
      */
     renumber(address: Ip): Promise<string | null>;
   } | null;
-  readonly book: Pick<WorkloadBook, 'wishOf'>;
+  readonly book: Pick<WorkloadRegistry, 'getSpec'>;
   readonly names: {
     /** Adds the new address to every DNS name that resolves to the old address. */
     follow(before: string, after: string): void;
   } | null;
   readonly cni: { discard(ident: string): Promise<void> };
-  readonly twins: Ipv6Twins;
+  readonly twins: Ipv6Mapping;
 }
 
 export class Renumbering {
   readonly #deps: RenumberDeps;
   /** The most recent renumberings. BOUNDED by MAX_SHOWN. */
-  #done: Renumbered[] = [];
+  #done: RenumberedWorkload[] = [];
   #limitMs = LIMIT_MS;
 
   constructor(deps: RenumberDeps) {
@@ -81,7 +81,7 @@ export class Renumbering {
   }
 
   /** The renumberings of the last ten minutes. */
-  get recent(): readonly Renumbered[] {
+  get recent(): readonly RenumberedWorkload[] {
     return this.#done.filter(({ atMs }) => this.#deps.env.clock.nowMs() - atMs < SHOWN_MS);
   }
 
@@ -89,11 +89,11 @@ export class Renumbering {
    * Replaces each stranded address. Errors are logged rather than thrown.
    * @param taken The addresses that are known to be in use on another host.
    */
-  async replace(stranded: readonly StrandedStatus[], taken: ReadonlySet<Ip>): Promise<void> {
+  async replace(stranded: readonly StrandedAddressStatus[], taken: ReadonlySet<Ip>): Promise<void> {
     const { log } = this.#deps.env;
     this.#limitMs = LIMIT_MS;
     // Renumber the host first, because it is the workloads' gateway.
-    const order = (one: StrandedStatus): number => (one.ident === EXPOSE_IDENT ? 0 : 1);
+    const order = (one: StrandedAddressStatus): number => (one.ident === EXPOSE_IDENT ? 0 : 1);
     for (const conflict of [...stranded].sort((a, b) => order(a) - order(b))) {
       const address = formatIpv4(conflict.cidr.address);
       try {
@@ -109,12 +109,12 @@ export class Renumbering {
     }
   }
 
-  async #replaceOne(conflict: StrandedStatus, isTaken: boolean) {
+  async #replaceOne(conflict: StrandedAddressStatus, isTaken: boolean) {
     const { host, docker, twins } = this.#deps;
     const address = formatIpv4(conflict.cidr.address);
     const { prefixLength } = conflict.cidr;
     const matches = (text: string): boolean => {
-      const ipv4 = twins.ipv4CidrOf(parseCidr(text));
+      const ipv4 = twins.toIpv4Cidr(parseCidr(text));
       return ipv4?.address === address && ipv4.prefixLength === prefixLength;
     };
     const exposure = host.exposures().find((one) => matches(one.cidr));
@@ -123,7 +123,7 @@ export class Renumbering {
       return;
     }
     const attachment = (await host.attachments()).find(({ cidrs }) => cidrs.some(matches));
-    const held = twins.reduce((attachment?.cidrs ?? []).map(parseCidr)).map(formatCidr);
+    const held = twins.withoutDerived((attachment?.cidrs ?? []).map(parseCidr)).map(formatCidr);
     const cidr = held.find(matches) ?? `${address}/${prefixLength}`;
     if (conflict.ident.startsWith(ATTACHMENT_PREFIX)) {
       if (isTaken) await this.#discardPod(conflict.ident, cidr);
@@ -136,7 +136,7 @@ export class Renumbering {
       this.#record(name, cidr, await this.#renumberWorkload(conflict, attachment, cidr));
   }
 
-  async #renumberHost(conflict: StrandedStatus, { cidr, ...options }: ExposureRecord) {
+  async #renumberHost(conflict: StrandedAddressStatus, { cidr, ...options }: ExposureRecord) {
     const { control, names } = this.#deps;
     await this.#release(conflict);
     const after = await this.#obtain(cidr, async (signal) => {
@@ -147,9 +147,9 @@ export class Renumbering {
     return after;
   }
 
-  async #renumberWorkload(conflict: StrandedStatus, { target }: Attachment, cidr: string) {
+  async #renumberWorkload(conflict: StrandedAddressStatus, { target }: Attachment, cidr: string) {
     const { control, book, names } = this.#deps;
-    const spec = book.wishOf(conflict.ident);
+    const spec = book.getSpec(conflict.ident);
     const options = {
       multicastRoute: spec?.multicastRoute ?? false,
       names: spec?.nameless.includes(cidr) === true ? null : [],
@@ -188,7 +188,7 @@ export class Renumbering {
   }
 
   /** Releases an address if it is still allocated. */
-  async #release({ cidr }: StrandedStatus): Promise<void> {
+  async #release({ cidr }: StrandedAddressStatus): Promise<void> {
     const address = formatIpv4(cidr.address);
     const { runner } = this.#deps;
     const holder = runner.holderOf(address);
@@ -213,7 +213,7 @@ export class Renumbering {
 const subnetArgument = (cidr: string): string => `net:${formatCidr(networkOf(parseCidr(cidr)))}`;
 
 /** Formats a renumbering for `weave status`. */
-export const formatRenumbered = ({ workload, before, after }: Renumbered): string => {
+export const formatRenumbered = ({ workload, before, after }: RenumberedWorkload): string => {
   const addressIn = (cidr: string): string => cidr.replace(/\/.*/, '');
   return after === null
     ? `${workload}: ${addressIn(before)} -> none, because another host uses the address; restart the workload`

@@ -3,10 +3,10 @@
  * 3 extras.
  */
 import type { ReportIpam, ReportIpamExtras } from '../../api/report.js';
-import { mapOf } from '../../core/exact-json.js';
+import { toGoMap } from '../../core/exact-json.js';
 import { formatCidr, formatIpv4 } from '../../core/ipv4.js';
 import { formatPeerName } from '../../core/peer-name.js';
-import { printable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/text.js';
 import type { IpamFinding, IpamStatus } from '../../ipam/interfaces.js';
 import type { IpamStoreStatus } from '../../ipam/io/runner.js';
 
@@ -36,16 +36,16 @@ export function buildIpamReport(status: IpamStatus): ReportIpam {
       Token: formatIpv4(entry.token),
       Size: entry.size,
       Peer: formatPeerName(entry.peer),
-      Nickname: printable(entry.nickname),
+      Nickname: escapeUnprintable(entry.nickname),
       IsKnownPeer: entry.known,
       Version: entry.version,
     })),
     PendingClaims: status.pendingClaims.map(({ ident, cidr }) => ({
-      Ident: printable(ident),
+      Ident: escapeUnprintable(ident),
       CIDR: { Addr: formatIpv4(cidr.address), PrefixLen: cidr.prefixLength },
     })),
     PendingAllocates: status.pendingAllocates.map(
-      ({ ident, subnet }) => `${printable(ident)} ${formatCidr(subnet)}`,
+      ({ ident, subnet }) => `${escapeUnprintable(ident)} ${formatCidr(subnet)}`,
     ),
   };
 }
@@ -57,12 +57,12 @@ export function buildIpamExtras(input: IpamReportInput): ReportIpamExtras {
     Ipv6Range: input.ipv6Range,
     Owners: status.owners.map((owner) => ({
       Peer: formatPeerName(owner.peer),
-      NickName: printable(owner.nickname),
+      NickName: escapeUnprintable(owner.nickname),
       Addresses: owner.addresses,
       Free: owner.free,
       Reachable: owner.reachable,
       UnreachableSeconds: Math.round(owner.unreachableMs / 1000),
-      Stopped: owner.isExcused,
+      Stopped: owner.isAbsenceExpected,
     })),
     Conflicts: status.conflicts.map((conflict) => ({
       Start: formatIpv4(conflict.start),
@@ -70,24 +70,24 @@ export function buildIpamExtras(input: IpamReportInput): ReportIpamExtras {
       Ours: formatPeerName(conflict.ours),
       Theirs: formatPeerName(conflict.theirs),
       Seconds: Math.round(conflict.sinceMs / 1000),
-      Reason: printable(conflict.reason),
+      Reason: escapeUnprintable(conflict.reason),
     })),
     Stranded: status.stranded.map(({ ident, cidr, owner }) => ({
-      Ident: printable(ident),
+      Ident: escapeUnprintable(ident),
       Cidr: formatCidr(cidr),
       Owner: formatPeerName(owner),
     })),
     Duplicates: status.duplicates.map(({ cidr, ident, peer, peerIdent }) => ({
       Cidr: formatCidr(cidr),
-      Ident: printable(ident),
+      Ident: escapeUnprintable(ident),
       Peer: formatPeerName(peer),
-      PeerIdent: printable(peerIdent),
+      PeerIdent: escapeUnprintable(peerIdent),
     })),
-    Renumbered: renumbered.map(printable),
-    Held: status.held,
+    Renumbered: renumbered.map(escapeUnprintable),
+    PausedReason: status.pauseReason,
     RingEntries: status.entries.length,
     Saves: store.saves,
     SaveFailures: store.failures,
-    Counters: mapOf(counters),
+    Counters: toGoMap(counters),
   };
 }

@@ -5,7 +5,7 @@
  * test/vectors/data/http-api-calls.json.
  */
 
-import { aboutAddresses } from '../../api/findings.js';
+import { ipamFindings } from '../../api/findings.js';
 import { ApiPath } from '../../api/http-paths.js';
 import { WorkloadEndpoints } from '../../api/workloads.js';
 import { errorText, RequestError } from '../../core/errors.js';
@@ -13,7 +13,7 @@ import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
 import {
   clientSignal,
   getRoute,
-  isOn,
+  isParameterTrue,
   type Route,
   sendJson,
   sendText,
@@ -54,14 +54,14 @@ export function ipamRoutes(ipam: IpamControl): Route[] {
         sendText(reply, 200, ipam.keepsSources ? 'no-masq-local\n' : '\n'),
     },
     getRoute(WorkloadEndpoints.ipamCheck, () => ({
-      findings: aboutAddresses(ipam.runner.explain()),
+      findings: ipamFindings(ipam.runner.explain()),
     })),
   ];
 }
 
 function allocationRoutes(ipam: IpamControl): Route[] {
   const holderOf = (request: HttpRequest) => {
-    return { ident: identOf(request), watched: isOn(request, 'check-alive') };
+    return { ident: identOf(request), watched: isParameterTrue(request, 'check-alive') };
   };
   /** Runs an allocator request, after checking that a watched workload is still running. */
   const run = async <T>({ ident, watched }: ReturnType<typeof holderOf>, ask: () => Promise<T>) => {
@@ -92,7 +92,7 @@ function allocationRoutes(ipam: IpamControl): Route[] {
       path: ApiPath.cidrOf,
       handle: async (request, reply) => {
         const [holder, signal] = [holderOf(request), clientSignal(reply)];
-        const optimistic = isOn(request, 'noErrorOnUnknown');
+        const optimistic = isParameterTrue(request, 'noErrorOnUnknown');
         const allocation = { ...holder, cidr: cidrOf(request), optimistic };
         return await respondOrCancel(reply, async () => {
           await prefixed('Unable to claim: ', async () => {

@@ -1,16 +1,16 @@
 /** Derives the warnings of `weave status` from the status of the allocator. */
-import { aboutAddresses, inOneLine } from '../../api/findings.js';
+import { formatFinding, ipamFindings } from '../../api/findings.js';
 import type { Health } from '../../core/health.js';
-import { printable } from '../../core/text.js';
-import { storeSentence } from '../../ipam/io/runner.js';
+import { escapeUnprintable } from '../../core/text.js';
+import { formatIpamStoreError } from '../../ipam/io/runner.js';
 import type { IpamReportInput } from './report.js';
 
-export function reviewAddresses(
+export function updateIpamWarnings(
   health: Health,
   { status, store, findings, renumbered }: IpamReportInput,
 ): void {
-  health.set('IPAM storage', store.fault && storeSentence(store.fault));
-  const list = renumbered.map(printable).join(', ');
+  health.set('IPAM storage', store.fault && formatIpamStoreError(store.fault));
+  const list = renumbered.map(escapeUnprintable).join(', ');
   health.set(
     'renumbered workloads',
     list === ''
@@ -23,6 +23,6 @@ export function reviewAddresses(
   );
   health.set(
     'duplicate addresses',
-    aboutAddresses(findings.filter(({ code }) => code === 'used-twice')).map(inOneLine),
+    ipamFindings(findings.filter(({ code }) => code === 'used-twice')).map(formatFinding),
   );
 }

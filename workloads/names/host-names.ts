@@ -4,24 +4,24 @@
  * name resolves to a single host.
  */
 import { HOST_IDENT } from '../../api/workloads.js';
-import { canonical, isHostLabel } from '../../core/domain-name.js';
+import { canonicalName, isHostLabel } from '../../core/domain-name.js';
 import type { Logger } from '../../core/log.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { NameEntry } from '../../dns/name-entry.js';
-import type { Names } from '../../dns/names.js';
+import type { NameRegistry } from '../../dns/names.js';
 import { parseAddress } from '../../dns/record-data.js';
 import type { NamedHost } from './report.js';
 
 const MAX_LABEL_CHARS = 58;
 
 export interface HostNamesDeps {
-  readonly names: Names;
+  readonly names: NameRegistry;
   /** Returns this host's current nickname. */
   readonly nickname: () => string;
   /** Returns this host's overlay addresses, at most one per address family. */
   readonly addresses: () => readonly string[];
   /** Returns whether the names of other hosts have been received, or none are expected. */
-  readonly knowsOthers: () => boolean;
+  readonly isSynced: () => boolean;
   readonly log: Logger;
 }
 
@@ -45,7 +45,7 @@ export class HostNames {
 
   /** Updates the host's DNS records to match its current addresses. */
   check(): void {
-    const { names, addresses: find, knowsOthers, log } = this.#deps;
+    const { names, addresses: find, isSynced: knowsOthers, log } = this.#deps;
     const addresses = find();
     const present = [...names.table.entriesOfContainer(HOST_IDENT)];
     if (addresses.length > 0 && present.length === 0 && !knowsOthers()) return;
@@ -89,46 +89,46 @@ export class HostNames {
   #choose(present: string | null): string | null {
     const localPeer = this.#localPeer;
     const { names, nickname } = this.#deps;
-    const label = hostLabel(nickname());
+    const label = toDnsLabel(nickname());
     if (label === null) return null;
     const end = formatPeerName(localPeer).replaceAll(':', '').slice(-4);
     // Do not assume that the host still owns the plain name, because another host may have taken
     // it.
     const former = this.#previousName === `${label}.${names.domain}` ? null : this.#previousName;
-    return chooseName(names, {
+    return chooseUniqueDnsName(names, {
       label,
       present: present ?? former,
-      end,
+      suffix: end,
       isOther: ({ origin, containerId }) => origin !== localPeer || containerId !== HOST_IDENT,
-      isAhead: ({ origin, containerId }) => containerId !== HOST_IDENT || origin < localPeer,
+      hasPriority: ({ origin, containerId }) => containerId !== HOST_IDENT || origin < localPeer,
     });
   }
 }
 
-export interface NameWish {
+export interface UniqueNameRequest {
   /** The desired first label of the name. */
   readonly label: string;
   /** The currently registered name, or null. */
   readonly present: string | null;
   /** The suffix that makes the name unique on a conflict. */
-  readonly end: string;
+  readonly suffix: string;
   readonly isOther: (entry: NameEntry) => boolean;
   /**
    * Returns whether the other entry keeps the name when both owners already have it, as after a
    * merge.
    */
-  readonly isAhead: (entry: NameEntry) => boolean;
+  readonly hasPriority: (entry: NameEntry) => boolean;
 }
 
 /** Returns the plain name if it is available, and otherwise the name with a unique suffix. */
-export function chooseName(
-  names: Names,
-  { label, present, end, isOther, isAhead }: NameWish,
+export function chooseUniqueDnsName(
+  names: NameRegistry,
+  { label, present, suffix: end, isOther, hasPriority: isAhead }: UniqueNameRequest,
 ): string {
   const plain = `${label}.${names.domain}`;
   const unique = `${label}-${end}.${names.domain}`;
   if (present === unique) return unique;
-  const others = [...names.table.lookUp(canonical(plain))].filter(isOther);
+  const others = [...names.table.lookUp(canonicalName(plain))].filter(isOther);
   return others.some((entry) => present !== plain || isAhead(entry)) ? unique : plain;
 }
 
@@ -136,7 +136,7 @@ export function chooseName(
  * Converts the first part of a hostname to a valid DNS label. Returns null if no valid characters
  * remain.
  */
-export function hostLabel(nickname: string): string | null {
+export function toDnsLabel(nickname: string): string | null {
   const [first = ''] = nickname.toLowerCase().split('.');
   const label = first.replace(/[^a-z0-9]+/g, '-').slice(0, MAX_LABEL_CHARS);
   return label.replace(/^-+|-+$/g, '') || null;

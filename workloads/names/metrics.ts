@@ -3,7 +3,13 @@
  * Source: docs/reference/metrics.md 2, 4.
  */
 import type { Report } from '../../api/report.js';
-import { counter, each, gauge, histogram, type MetricFamily } from '../../core/metrics.js';
+import {
+  counter,
+  gauge,
+  histogram,
+  type MetricFamily,
+  samplesByLabel,
+} from '../../core/metrics.js';
 
 export const dnsMetrics: readonly MetricFamily<Report>[] = [
   gauge(
@@ -26,15 +32,15 @@ export const dnsMetrics: readonly MetricFamily<Report>[] = [
     ({ WeaveNet: own }) => own?.Dns?.Forwarded,
   ),
   counter('weave_dns_drops_total', 'DNS queries dropped, by reason.', ({ WeaveNet: own }) =>
-    each('reason', own?.Dns?.Drops),
+    samplesByLabel('reason', own?.Dns?.Drops),
   ),
   counter(
     'weave_dns_upstream_failures_total',
     'Failed queries to upstream resolvers, by reason.',
-    ({ WeaveNet: own }) => each('reason', own?.Dns?.UpstreamFailures),
+    ({ WeaveNet: own }) => samplesByLabel('reason', own?.Dns?.UpstreamFailures),
   ),
   counter('weave_dns_events_total', 'DNS name table events, by type.', ({ WeaveNet: own }) =>
-    each('event', own?.Dns?.Events),
+    samplesByLabel('event', own?.Dns?.Events),
   ),
   gauge(
     'weave_dns_known_entries',

@@ -10,9 +10,9 @@ import { HOST_IDENT } from '../../api/workloads.js';
 import { isContainerId } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorCode, errorText, RequestError } from '../../core/errors.js';
-import { hostLine } from '../../core/etc-hosts-of-host.js';
+import { formatHostsLine } from '../../core/etc-hosts-of-host.js';
 import { hasCidr } from '../../core/host-cidr.js';
-import type { Resolver } from '../../core/io/netns-resolver.js';
+import type { ResolverConfig } from '../../core/io/netns-resolver.js';
 import {
   type Cidr,
   cidrContains,
@@ -27,25 +27,25 @@ import type { PeerName } from '../../core/peer-name.js';
 import { RateLimitedLog } from '../../core/rate-limited-log.js';
 import { DnsServer } from '../../dns/io/dns-server.js';
 import { localAddresses } from '../../dns/io/served-networks.js';
-import { registerNames } from '../../dns/legacy/name-channel.js';
+import { registerNameReplication } from '../../dns/legacy/name-channel.js';
 import type { NameTable } from '../../dns/name-table.js';
-import { type NameFilter, Names } from '../../dns/names.js';
+import { type NameFilter, NameRegistry } from '../../dns/names.js';
 import { parseAddress, type RecordData } from '../../dns/record-data.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostModules } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-modules.js';
 import { WORKLOAD_PORT_PREFIX } from '../../host/linux/interface-names.js';
 import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
 import type { Members } from '../../mesh/members/members.js';
 import type { Mesh } from '../../mesh/mesh.js';
-import type { BookRunner } from '../registry/book-runner.js';
 import { inspectContainer } from '../registry/container-inspector.js';
+import type { WorkloadRegistryRunner } from '../registry/registry-runner.js';
 import type { StoredName, WorkloadStore } from '../registry/workload-store.js';
 import { HostNames } from './host-names.js';
-import { MachineNames } from './machine-names.js';
 import type { AddNameOptions, NamesControl } from './names-control.js';
 import type { DnsConfig } from './options.js';
 import type { DnsReportInput, NamedHost } from './report.js';
-import { addressOf, type FormerNames, WorkloadNames } from './workload-names.js';
+import { VmNames } from './vm-names.js';
+import { type PreviousContainerNames, stripPrefixLength, WorkloadNames } from './workload-names.js';
 import { HostsFile } from './write-etc-hosts.js';
 
 /**
@@ -75,8 +75,8 @@ export interface NameServiceDeps {
   /** The network's members, or null if it has no password. */
   readonly members: Members | null;
   readonly host: HostNetwork;
-  readonly hostModules: Pick<HostModules, 'twins'>;
-  readonly workloads: BookRunner;
+  readonly hostDeps: Pick<HostDeps, 'twins'>;
+  readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /** Returns the number of peers that this router is configured to connect to. */
   readonly targetCount: () => number;
@@ -87,7 +87,7 @@ export class NameService implements NamesControl {
   onNamed: (id: string) => Promise<void> = async () => {};
   readonly #options: NameServiceOptions;
   readonly #deps: NameServiceDeps;
-  readonly #names: Names;
+  readonly #names: NameRegistry;
   readonly #server: DnsServer;
   readonly #workloads: WorkloadNames;
   readonly #hosts: HostNames | null;
@@ -104,7 +104,7 @@ export class NameService implements NamesControl {
     this.#options = options;
     this.#deps = deps;
     const limited = new RateLimitedLog({ log });
-    this.#names = new Names(
+    this.#names = new NameRegistry(
       { localPeer, domain: config.domain },
       {
         clock,
@@ -135,8 +135,8 @@ export class NameService implements NamesControl {
     this.#workloads = new WorkloadNames(config.naming, {
       names: this.#names,
       inspect: (target) => inspectContainer(engineSockets, target),
-      book: workloads.book,
-      twins: deps.hostModules.twins,
+      book: workloads.registry,
+      twins: deps.hostDeps.twins,
       log,
     });
     const { namesHost, hostsRoot } = options;
@@ -145,15 +145,15 @@ export class NameService implements NamesControl {
     const others = {
       nickname: () => mesh.topology.self.nickname,
       addresses: () => this.#ownAddresses(),
-      knowsOthers: () => this.#knowsOthers(),
+      isSynced: () => this.#knowsOthers(),
     };
     this.#hosts = namesHost
       ? new HostNames(localPeer, { names: this.#names, log, ...others })
       : null;
   }
 
-  get machines(): MachineNames {
-    return new MachineNames(this.#names);
+  get machines(): VmNames {
+    return new VmNames(this.#names);
   }
 
   get table(): NameTable {
@@ -202,7 +202,7 @@ export class NameService implements NamesControl {
     await this.#nameWorkloads(false);
     workloadStore.keep('names', () => this.#storedNames());
     workloads.use({ names });
-    registerNames(mesh, { names, clock });
+    registerNameReplication(mesh, { names, clock });
     mesh.onPeerGone((name) => names.handlePeerGone(name, clock.nowMs()));
     this.#endTable = scheduler.every(500, 'DNS table maintenance', () => {
       const nowMs = clock.nowMs();
@@ -243,7 +243,7 @@ export class NameService implements NamesControl {
     const isShared = (cidr: string): boolean =>
       range !== null && cidrContains(range, parseCidr(cidr).address);
     const chosen = exposed.find(isShared) ?? exposed[0];
-    return this.#withDerivedIpv6(chosen === undefined ? [] : [chosen]).map(addressOf);
+    return this.#withDerivedIpv6(chosen === undefined ? [] : [chosen]).map(stripPrefixLength);
   }
 
   #knowsOthers(): boolean {
@@ -263,7 +263,9 @@ export class NameService implements NamesControl {
     const reached = hosts.filter(({ address }) =>
       exposed.some((network) => cidrContains(network, parseIp(address))),
     );
-    this.#hostsFile?.write(reached.map(({ address, hostname }) => hostLine(address, hostname)));
+    this.#hostsFile?.write(
+      reached.map(({ address, hostname }) => formatHostsLine(address, hostname)),
+    );
   }
 
   async stop(): Promise<void> {
@@ -323,7 +325,7 @@ export class NameService implements NamesControl {
    * port 53.
    * @param gateway This host's address in the workload's subnet.
    */
-  resolverBeside(gateway: string): Resolver | null {
+  resolverForGateway(gateway: string): ResolverConfig | null {
     const { host, clientPort } = this.#options.config.listen;
     const address = host === null || host === '0.0.0.0' ? gateway : host;
     const isServed = this.#server.status().addresses.includes(address);
@@ -369,9 +371,11 @@ export class NameService implements NamesControl {
       throw new RequestError('name-foreign', `${text}; nothing was added`);
     }
     this.#names.register(hostname, id, record);
-    const exposed = this.#deps.host.exposures().find(({ cidr }) => addressOf(cidr) === record.data);
+    const exposed = this.#deps.host
+      .exposures()
+      .find(({ cidr }) => stripPrefixLength(cidr) === record.data);
     if (id === EXPOSE_IDENT && exposed !== undefined) {
-      const addresses = this.#withDerivedIpv6([exposed.cidr]).map(addressOf);
+      const addresses = this.#withDerivedIpv6([exposed.cidr]).map(stripPrefixLength);
       for (const one of addresses) this.#names.register(hostname, id, parseAddress(one));
     }
     if (checkAlive && (await this.#isDead(containerId))) {
@@ -382,7 +386,7 @@ export class NameService implements NamesControl {
         409,
       );
     }
-    if (checkAlive && workloads.book.mayRun(id)) workloads.expect(id);
+    if (checkAlive && workloads.registry.mayRun(id)) workloads.expect(id);
     const saveError = await workloadStore.saved();
     if (saveError === null) return;
     const text = `${shown} was added but could not be saved, so it will be lost when the router restarts: ${saveError}`;
@@ -399,7 +403,7 @@ export class NameService implements NamesControl {
   }
 
   #withDerivedIpv6(cidrs: readonly string[]): readonly string[] {
-    return this.#deps.hostModules.twins.completeTexts(cidrs);
+    return this.#deps.hostDeps.twins.withDerivedStrings(cidrs);
   }
 
   /** Registers the DNS names of a newly attached workload. See `WorkloadNames.attached`. */
@@ -407,7 +411,7 @@ export class NameService implements NamesControl {
     id: string,
     cidrs: readonly string[],
     names: readonly string[],
-    former: FormerNames | null = null,
+    former: PreviousContainerNames | null = null,
   ): Promise<void> {
     await this.#workloads.attached(id, cidrs, names, former);
     // Add the new subnets incrementally, because listing all workloads on every attach would be
@@ -424,8 +428,8 @@ export class NameService implements NamesControl {
 
   /** Adds the new address to every local name that resolves to the old address. */
   follow(before: string, after: string): void {
-    const former = this.#withDerivedIpv6([before]).map(addressOf);
-    const next = this.#withDerivedIpv6([after]).map(addressOf);
+    const former = this.#withDerivedIpv6([before]).map(stripPrefixLength);
+    const next = this.#withDerivedIpv6([after]).map(stripPrefixLength);
     for (const { hostname, containerId, data } of this.#names.own()) {
       const address = next[former.indexOf(data)];
       if (address !== undefined) {
@@ -440,7 +444,7 @@ export class NameService implements NamesControl {
    */
   async exposureChanged(hidden: readonly string[]): Promise<void> {
     for (const cidr of this.#withDerivedIpv6(hidden)) {
-      const record = parseAddress(addressOf(cidr));
+      const record = parseAddress(stripPrefixLength(cidr));
       this.#names.remove({ containerId: EXPOSE_IDENT, record });
     }
     await this.#learnNetworks();
@@ -462,7 +466,7 @@ export class NameService implements NamesControl {
   }
 
   #storedNames(): StoredName[] {
-    const { book } = this.#deps.workloads;
+    const { registry: book } = this.#deps.workloads;
     return this.#names.own().map(({ hostname, containerId, type, data }) => {
       const isHost = containerId === EXPOSE_IDENT || containerId === HOST_IDENT;
       return {
@@ -471,7 +475,7 @@ export class NameService implements NamesControl {
         type,
         data,
         attached: isHost || book.isAttached(containerId),
-        isTwin: this.#isDerivedIpv6(data),
+        isDerivedIpv6: this.#isDerivedIpv6(data),
       };
     });
   }
@@ -479,7 +483,7 @@ export class NameService implements NamesControl {
   #isDerivedIpv6(data: string): boolean {
     const address = toIp(data);
     return (
-      address !== null && isIpv6(address) && this.#deps.hostModules.twins.ipv4Of(address) !== null
+      address !== null && isIpv6(address) && this.#deps.hostDeps.twins.toIpv4(address) !== null
     );
   }
 
@@ -487,17 +491,20 @@ export class NameService implements NamesControl {
   #restore(): void {
     const { host, workloads, workloadStore } = this.#deps;
     const { log } = this.#deps.env;
-    const exposed = this.#withDerivedIpv6(host.exposures().map(({ cidr }) => cidr)).map(addressOf);
-    for (const { hostname, containerId, attached, isTwin, ...record } of workloadStore.loaded
+    const exposed = this.#withDerivedIpv6(host.exposures().map(({ cidr }) => cidr)).map(
+      stripPrefixLength,
+    );
+    for (const { hostname, containerId, attached, isDerivedIpv6, ...record } of workloadStore.loaded
       .names) {
       if (containerId === HOST_IDENT) this.#hosts?.restore(hostname);
       const isPresent =
         containerId === EXPOSE_IDENT
           ? exposed.includes(record.data)
-          : workloads.book.isAttached(containerId);
+          : workloads.registry.isAttached(containerId);
       if (attached && !isPresent) continue;
       // Skip records that no longer match the DNS domain or the IPv6 prefix.
-      if (!this.#names.isLocal(hostname) || (isTwin && !this.#isDerivedIpv6(record.data))) continue;
+      if (!this.#names.isLocal(hostname) || (isDerivedIpv6 && !this.#isDerivedIpv6(record.data)))
+        continue;
       try {
         this.#names.register(hostname, containerId, record);
       } catch (error) {
@@ -518,13 +525,13 @@ export class NameService implements NamesControl {
    */
   async #nameWorkloads(areContainers: boolean): Promise<void> {
     const { host, workloads } = this.#deps;
-    const ports = workloads.book.ports();
+    const ports = workloads.registry.ports();
     for (const { ident, portName, cidrs } of await host.attachments()) {
       const id = [ports.get(portName) ?? '', ident].find(isContainerId) ?? ident;
       // Containers on Docker networks are named by the Docker plugin instead.
       if (isContainerId(id) !== areContainers || !portName.startsWith(WORKLOAD_PORT_PREFIX))
         continue;
-      const spec = workloads.book.wishOf(id);
+      const spec = workloads.registry.getSpec(id);
       // Only name the attached addresses. Others on the interface may be floating, such as
       // keepalived's.
       const requested = spec?.cidrs.filter((cidr) => cidrs.includes(cidr));
@@ -544,7 +551,7 @@ export class NameService implements NamesControl {
     const { range } = this.#options;
     // Keep the subnets of workloads that were attached while the list was being read.
     const recent = this.#networks.filter((network) => !before.includes(network));
-    const shared = this.#deps.hostModules.twins.complete(range === null ? [] : [range]);
+    const shared = this.#deps.hostDeps.twins.withDerived(range === null ? [] : [range]);
     this.#networks = [...shared, ...networksOf(cidrs), ...recent];
   }
 }

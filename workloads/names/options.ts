@@ -3,20 +3,20 @@
  * Source: docs/reference/cli.md 6, docs/reference/weavedns.md 1, docs/reference/docker.md 3.
  */
 
-import { canonical, parseHostName } from '../../core/domain-name.js';
+import { canonicalName, parseHostName } from '../../core/domain-name.js';
 import { parseDuration } from '../../core/duration.js';
 import { formatCidr, toIp } from '../../core/ip.js';
 import { parseListenAddress } from '../../core/listen-address.js';
 import {
   absolutePath,
-  anything,
-  checked,
-  flag,
-  integer,
+  anyString,
+  checkedString,
+  flagOption,
+  integerInRange,
   listOf,
+  type ParsedOptions,
   parseSourceNetwork,
-  type ValuesOf,
-  value,
+  valueOption,
 } from '../../core/option-spec.js';
 import { parseGoRegexp } from './go-regexp.js';
 
@@ -70,7 +70,7 @@ const RESERVED_DOMAINS = /(^|\.)(localhost|(in-addr|ip6)\.arpa)\.$/;
 
 /** Parses and canonicalises `--dns-domain`. Throws if the domain is invalid or reserved. */
 function parseDnsDomain(text: string): string {
-  const domain = canonical(parseHostName(text));
+  const domain = canonicalName(parseHostName(text));
   if (RESERVED_DOMAINS.test(domain))
     throw new Error('expected a domain that is not reserved, such as weave.local');
   return domain;
@@ -86,39 +86,39 @@ function parseDnsTimeout(text: string): number {
 }
 
 export const dnsOptions = {
-  'no-dns': flag('disable the DNS server'),
-  'dns-domain': value(
-    checked(parseDnsDomain),
+  'no-dns': flagOption('disable the DNS server'),
+  'dns-domain': valueOption(
+    checkedString(parseDnsDomain),
     'DNS domain for workload and host names',
     'weave.local.',
   ),
-  'dns-listen-address': value(
-    checked(parseDnsListenAddress),
+  'dns-listen-address': valueOption(
+    checkedString(parseDnsListenAddress),
     'UDP and TCP listen address of the DNS server (default: port 53 on the workload bridges)',
   ),
-  'dns-ttl': value(integer(0, MAX_DNS_TTL_S), 'TTL of DNS answers, in seconds', '1'),
-  'dns-allow': value(
+  'dns-ttl': valueOption(integerInRange(0, MAX_DNS_TTL_S), 'TTL of DNS answers, in seconds', '1'),
+  'dns-allow': valueOption(
     listOf('networks like 10.1.0.0/16 or 2001:db8::/64', parseSourceNetwork),
     "networks allowed to query the DNS server, in addition to this host's own",
   ),
-  'resolv-conf': value(
+  'resolv-conf': valueOption(
     absolutePath,
     'file that lists the upstream DNS resolvers; empty disables forwarding',
     '/etc/resolv.conf',
   ),
-  'dns-fallback-timeout': value(
-    checked(parseDnsTimeout),
+  'dns-fallback-timeout': valueOption(
+    checkedString(parseDnsTimeout),
     'timeout for queries to upstream DNS resolvers',
     '5s',
   ),
-  'hostname-from-label': value(anything, 'container label that holds the host name'),
-  'hostname-match': value(
-    checked(parseGoRegexp),
+  'hostname-from-label': valueOption(anyString, 'container label that holds the host name'),
+  'hostname-match': valueOption(
+    checkedString(parseGoRegexp),
     'regular expression applied to container names',
     '(.*)',
   ),
-  'hostname-replacement': value(
-    anything,
+  'hostname-replacement': valueOption(
+    anyString,
     'replacement for --hostname-match that produces the host name',
     '$1',
   ),
@@ -127,7 +127,7 @@ export const dnsOptions = {
 export type DnsConfig = NonNullable<ReturnType<typeof buildDnsConfig>>;
 
 /** Builds the name service's configuration, or returns null if DNS is disabled. */
-export function buildDnsConfig(values: ValuesOf<typeof dnsOptions>) {
+export function buildDnsConfig(values: ParsedOptions<typeof dnsOptions>) {
   if (values['no-dns']) return null;
   const label = values['hostname-from-label'];
   return Object.freeze({

@@ -3,12 +3,12 @@
  * 3 extras.
  */
 import type { ReportDns, ReportDnsExtras } from '../../api/report.js';
-import { mapOf } from '../../core/exact-json.js';
+import { toGoMap } from '../../core/exact-json.js';
 import { formatPeerName, type PeerName } from '../../core/peer-name.js';
-import { printable } from '../../core/text.js';
+import { escapeUnprintable } from '../../core/text.js';
 import { DURATION_BUCKETS_S } from '../../dns/dns-counters.js';
 import type { DnsServerStatus } from '../../dns/io/dns-server.js';
-import { isLive, type NameEntry, orderInLists } from '../../dns/name-entry.js';
+import { compareForDisplay, isLive, type NameEntry } from '../../dns/name-entry.js';
 
 /** A host that has a DNS name on the overlay. */
 export interface NamedHost {
@@ -42,10 +42,10 @@ export function buildDnsReport(input: DnsReportInput): ReportDns {
     Upstream: [...input.server.upstreams],
     Address: input.address,
     TTL: input.ttlSeconds,
-    Entries: [...input.entries].sort(orderInLists).map((entry) => ({
-      Hostname: printable(entry.hostname),
+    Entries: [...input.entries].sort(compareForDisplay).map((entry) => ({
+      Hostname: escapeUnprintable(entry.hostname),
       Origin: formatPeerName(entry.origin),
-      ContainerID: printable(entry.containerId),
+      ContainerID: escapeUnprintable(entry.containerId),
       Address: dataText(entry),
       Version: entry.version,
       Tombstone: entry.tombstone,
@@ -55,7 +55,7 @@ export function buildDnsReport(input: DnsReportInput): ReportDns {
 
 /** Formats a record's data. Records other than A and AAAA are prefixed with their type. */
 function dataText({ type, data }: NameEntry): string {
-  return type === 'A' || type === 'AAAA' ? data : `${type} ${printable(data)}`;
+  return type === 'A' || type === 'AAAA' ? data : `${type} ${escapeUnprintable(data)}`;
 }
 
 export function buildDnsExtras(input: DnsReportInput): ReportDnsExtras {
@@ -70,9 +70,9 @@ export function buildDnsExtras(input: DnsReportInput): ReportDnsExtras {
       Count: count,
     })),
     Forwarded: counts.forwarded,
-    Drops: mapOf(counts.drops),
-    UpstreamFailures: mapOf(counts.upstreamFailures),
-    Events: mapOf(input.counters),
+    Drops: toGoMap(counts.drops),
+    UpstreamFailures: toGoMap(counts.upstreamFailures),
+    Events: toGoMap(input.counters),
     DurationBuckets: [...DURATION_BUCKETS_S],
     DurationCounts: [...counts.durationCounts],
     DurationSum: counts.durationSumS,

@@ -7,9 +7,14 @@ import { parseHostName } from '../../core/domain-name.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
 import { expectHostAddress } from '../../core/host-cidr.js';
 import type { HttpRequest, HttpResponse } from '../../core/io/http-routes.js';
-import { parameters, type Route, sendText, switchParameter } from '../../core/io/route-helpers.js';
-import { bitsOf, parseIp } from '../../core/ip.js';
-import { MAX_CONTAINER_ID_CHARS, type NameEntry, orderInLists } from '../../dns/name-entry.js';
+import {
+  booleanParameter,
+  parameterValues,
+  type Route,
+  sendText,
+} from '../../core/io/route-helpers.js';
+import { addressBits, parseIp } from '../../core/ip.js';
+import { compareForDisplay, MAX_CONTAINER_ID_CHARS, type NameEntry } from '../../dns/name-entry.js';
 import type { NameFilter } from '../../dns/names.js';
 import { parseAddress, parseRecord, type RecordData } from '../../dns/record-data.js';
 import type { NamesControl } from './names-control.js';
@@ -77,16 +82,16 @@ async function addName(names: NamesControl, request: HttpRequest, reply: HttpRes
   }
   if (record.type === 'A' || record.type === 'AAAA') {
     const address = parseIp(record.data);
-    expectHostAddress({ address, prefixLength: bitsOf(address) });
+    expectHostAddress({ address, prefixLength: addressBits(address) });
   }
-  const checkAlive = switchParameter(request, 'check-alive');
+  const checkAlive = booleanParameter(request, 'check-alive');
   await names.add(container, record, nameOf(request) ?? null, { checkAlive });
   return sendText(reply, 204, '');
 }
 
 async function listNames(names: NamesControl, request: HttpRequest, reply: HttpResponse) {
   if (request.headers.accept !== 'application/json') return sendText(reply, 405, '');
-  const entries = [...names.list()].sort(orderInLists).map(viewOf);
+  const entries = [...names.list()].sort(compareForDisplay).map(viewOf);
   return sendText(reply, 200, `${entries.length === 0 ? 'null' : JSON.stringify(entries)}\n`);
 }
 
@@ -115,7 +120,7 @@ function filterOf(request: HttpRequest): NameFilter {
 }
 
 function nameOf(request: HttpRequest): string | undefined {
-  const [fqdn = ''] = parameters(request, 'fqdn');
+  const [fqdn = ''] = parameterValues(request, 'fqdn');
   return fqdn === '' ? undefined : checked(() => parseHostName(fqdn));
 }
 
@@ -127,7 +132,10 @@ function recordOf(request: HttpRequest): RecordData | undefined {
       () => `invalid IP Address: ${ip}`,
     );
   }
-  const [[type], [data = '']] = [parameters(request, 'type'), parameters(request, 'data')];
+  const [[type], [data = '']] = [
+    parameterValues(request, 'type'),
+    parameterValues(request, 'data'),
+  ];
   return type === undefined ? undefined : checked(() => parseRecord(type, data));
 }
 

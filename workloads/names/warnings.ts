@@ -1,11 +1,11 @@
 /** Derives the warnings of `weave status` from the status of the name service. */
-import { canonical, isWithin } from '../../core/domain-name.js';
+import { canonicalName, isWithinDomain } from '../../core/domain-name.js';
 import type { Health } from '../../core/health.js';
 import { formatPeerName } from '../../core/peer-name.js';
 import { isLive } from '../../dns/name-entry.js';
 import type { DnsReportInput } from './report.js';
 
-export function reviewNames(
+export function updateDnsWarnings(
   health: Health,
   { server, clockSkewS, domain, entries }: DnsReportInput,
 ): void {
@@ -39,7 +39,7 @@ export function reviewNames(
       : `this host's clock is ${minutes} minutes ${skewS > 0 ? 'behind' : 'ahead of'} a peer's, so names from other hosts may not resolve here. Check 'date' on each host, and run 'timedatectl set-ntp true' where it is wrong`,
   );
   const elsewhere = entries.find(
-    (entry) => isLive(entry) && !isWithin(canonical(entry.hostname), domain),
+    (entry) => isLive(entry) && !isWithinDomain(canonicalName(entry.hostname), domain),
   );
   health.set(
     'domain',

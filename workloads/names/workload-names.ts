@@ -4,33 +4,33 @@
  * Source: docs/reference/weavedns.md 10.2, 10.3.
  */
 import { type ContainerInfo, isContainerId } from '../../core/containers.js';
-import { canonical, isSingleLabel } from '../../core/domain-name.js';
+import { canonicalName, isSingleLabel } from '../../core/domain-name.js';
 import { errorText } from '../../core/errors.js';
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import type { Logger } from '../../core/log.js';
-import type { NameFilter, Names } from '../../dns/names.js';
+import type { NameFilter, NameRegistry } from '../../dns/names.js';
 import { parseAddress } from '../../dns/record-data.js';
-import type { WorkloadBook } from '../registry/workload-book.js';
+import type { WorkloadRegistry } from '../registry/workload-registry.js';
 import { containerFqdn } from './container-name.js';
 import type { ContainerNaming } from './options.js';
 
 /** A container's names before it was renamed. */
-export interface FormerNames {
+export interface PreviousContainerNames {
   readonly container: string;
   /** The names that were passed to the attach only because of the old container name. */
   readonly given: readonly string[];
 }
 
 export interface WorkloadNamesDeps {
-  readonly names: Names;
+  readonly names: NameRegistry;
   /** Inspects a container, or returns null if no engine knows it. */
   readonly inspect: (container: string) => Promise<ContainerInfo | null>;
-  readonly book: Pick<WorkloadBook, 'wishOf'>;
-  readonly twins: Ipv6Twins;
+  readonly book: Pick<WorkloadRegistry, 'getSpec'>;
+  readonly twins: Ipv6Mapping;
   readonly log: Logger;
 }
 
-export const addressOf = (cidr: string): string => cidr.split('/')[0] as string;
+export const stripPrefixLength = (cidr: string): string => cidr.split('/')[0] as string;
 
 export class WorkloadNames {
   readonly #naming: ContainerNaming;
@@ -52,11 +52,11 @@ export class WorkloadNames {
     id: string,
     cidrs: readonly string[],
     given: readonly string[],
-    former: FormerNames | null = null,
+    former: PreviousContainerNames | null = null,
   ): Promise<void> {
     const container = isContainerId(id) ? await this.#inspect(id) : null;
     const { book, twins } = this.#deps;
-    const nameless = twins.completeTexts(book.wishOf(id)?.nameless ?? []);
+    const nameless = twins.withDerivedStrings(book.getSpec(id)?.nameless ?? []);
     const named = cidrs.filter((cidr) => !nameless.includes(cidr));
     for (const hostname of this.#ownNames(container)) {
       // Remove the name from addresses that are now nameless, in case an earlier attach registered
@@ -68,16 +68,16 @@ export class WorkloadNames {
     const names = [...this.#ownNames(container), ...given.map(complete)];
     this.#register(names, id, named);
     if (former === null || container === null) return;
-    const kept = new Set(names.map(canonical));
+    const kept = new Set(names.map(canonicalName));
     const before = this.#ownNames({ ...container, name: former.container });
     for (const hostname of [...before, ...former.given.map(complete)]) {
-      if (!kept.has(canonical(hostname))) this.#remove({ hostname, containerId: id }, cidrs);
+      if (!kept.has(canonicalName(hostname))) this.#remove({ hostname, containerId: id }, cidrs);
     }
   }
 
   /** Removes a workload's records for the given addresses and their derived IPv6 addresses. */
   detached(id: string, cidrs: readonly string[]): void {
-    this.#remove({ containerId: id }, this.#deps.twins.completeTexts(cidrs));
+    this.#remove({ containerId: id }, this.#deps.twins.withDerivedStrings(cidrs));
   }
 
   /** Returns the DNS name derived from a container, or null if there is none. */
@@ -99,14 +99,14 @@ export class WorkloadNames {
     for (const name of names) {
       if (!this.#deps.names.isLocal(name)) continue;
       for (const cidr of cidrs) {
-        this.#deps.names.register(name, containerId, parseAddress(addressOf(cidr)));
+        this.#deps.names.register(name, containerId, parseAddress(stripPrefixLength(cidr)));
       }
     }
   }
 
   #remove(filter: NameFilter, cidrs: readonly string[]): void {
     for (const cidr of cidrs) {
-      this.#deps.names.remove({ ...filter, record: parseAddress(addressOf(cidr)) });
+      this.#deps.names.remove({ ...filter, record: parseAddress(stripPrefixLength(cidr)) });
     }
   }
 

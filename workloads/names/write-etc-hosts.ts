@@ -9,7 +9,7 @@ import { errorText } from '../../core/errors.js';
 import { HOSTS_FILE, withMeshHosts } from '../../core/etc-hosts-of-host.js';
 import type { Health } from '../../core/health.js';
 import { editFile } from '../../core/io/edit-file.js';
-import { hostFile, hostRootOf } from '../../core/io/netns-resolver.js';
+import { hostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.js';
 
 /**
  * Returns the root directory that contains the host's /etc. Returns null if the router runs in a
@@ -17,7 +17,7 @@ import { hostFile, hostRootOf } from '../../core/io/netns-resolver.js';
  * @param hostRoot The value of `--host-root`.
  */
 export const findHostsRoot = (hostRoot: string): string | null =>
-  hostRoot || hostRootOf(statSync('/proc/self/ns/net').ino);
+  hostRoot || hostRootForNetns(statSync('/proc/self/ns/net').ino);
 
 /** Returns a string that changes whenever the file is modified. */
 function versionOf(path: string): string {
@@ -42,7 +42,7 @@ export class HostsFile {
    */
   write(lines: readonly string[]): void {
     try {
-      const path = hostFile(this.#root, HOSTS_FILE);
+      const path = resolveHostPath(this.#root, HOSTS_FILE);
       const state = (): string => [versionOf(path), hostname(), ...lines].join('\n');
       if (state() !== this.#written) {
         editFile(path, (text) => withMeshHosts(text, lines, hostname()), {

@@ -12,22 +12,22 @@ import { ATTACHMENT_PREFIX } from '../../api/cni.js';
 import { NFT_TABLE } from '../../api/host-resources.js';
 import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
 import { hasAddress, hasCidr } from '../../core/host-cidr.js';
-import { type Cidr, familyOf, formatCidr, type Ip, parseCidr, parseIp } from '../../core/ip.js';
+import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '../../core/ip.js';
 import { type Mac, parseMac } from '../../core/mac.js';
 import { SerialQueue } from '../../core/serial-queue.js';
-import { isOrphan } from '../../host/bridge/bridge-plan.js';
-import { neighbourSettings, portSettings } from '../../host/bridge/sysctls.js';
-import { guardChain, multicastGuard } from '../../host/firewall/host-ruleset.js';
+import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.js';
+import { bridgePortSysctls, neighbourSysctls } from '../../host/bridge/sysctls.js';
+import { multicastGuard, multicastGuardChainName } from '../../host/firewall/host-ruleset.js';
 import type { PodPort } from '../../host/firewall/port-elements.js';
 import type { PortSecurity } from '../../host/firewall/port-security.js';
-import type { HostModules, NetnsHandle } from '../../host/linux/host-modules.js';
+import type { HostDeps, NetnsHandle } from '../../host/linux/host-modules.js';
 import {
   podPortName,
   WORKLOAD_PORT_GROUP,
   workloadPortName,
 } from '../../host/linux/interface-names.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import type { RouteOut } from './workload-book.js';
+import type { GatewayRoute } from './workload-registry.js';
 
 /**
  * Maximum number of addresses per workload. Each one may add a firewall rule in the workload's
@@ -80,7 +80,7 @@ export interface ConnectPlan {
 }
 
 /** Both ends of a workload's veth pair. */
-export interface Connection {
+export interface WorkloadVeth {
   /** The host end, which is attached to the bridge. */
   readonly port: Port;
   /** The end inside the workload. */
@@ -92,10 +92,7 @@ type InterfaceRef = Pick<ConnectPlan, 'netns' | 'interfaceName' | 'guardsMultica
   readonly port: Port;
 };
 
-export type ConnectorDeps = Pick<
-  HostModules,
-  'ip' | 'nft' | 'netns' | 'sysctl' | 'twins' | 'env'
-> & {
+export type ConnectorDeps = Pick<HostDeps, 'ip' | 'nft' | 'netns' | 'sysctl' | 'twins' | 'env'> & {
   readonly portSecurity: Pick<PortSecurity, 'add' | 'delete' | 'ports'>;
 };
 
@@ -103,7 +100,7 @@ export type ConnectorDeps = Pick<
  * Creates and removes workload interfaces. Calls for the same workload must be serialised, but
  * different workloads may be handled concurrently.
  */
-export class Connector {
+export class WorkloadConnector {
   readonly #bridge: string;
   readonly #deps: ConnectorDeps;
   /** Staggers concurrent attaches. BOUNDED by the number of calls in progress. */
@@ -123,7 +120,7 @@ export class Connector {
    */
   async attach(
     plan: ConnectPlan,
-  ): Promise<Connection & { readonly routedElsewhere: readonly Cidr[] }> {
+  ): Promise<WorkloadVeth & { readonly routedElsewhere: readonly Cidr[] }> {
     // Yield between attaches, because dozens arrive together after a boot and each blocks for
     // several milliseconds.
     await this.#attachQueue.run('', () => new Promise(setImmediate));
@@ -155,13 +152,13 @@ export class Connector {
    * to something else.
    * @param alias The port's alias. A pod's interface only matches its own attachment.
    */
-  find(netns: NetnsHandle, interfaceName: string, alias: string): Connection | null {
+  find(netns: NetnsHandle, interfaceName: string, alias: string): WorkloadVeth | null {
     const { ip, netns: namespaces } = this.#deps;
     const link = ip.link(netns, interfaceName);
     const port = link?.peerIndex == null ? null : ip.link(namespaces.host, link.peerIndex);
     if (link === null || port?.peerIndex !== link.index || !this.#hasPeerIn(port, netns))
       return null;
-    const isOnBridge = port.master === this.#bridge || isOrphan(port);
+    const isOnBridge = port.master === this.#bridge || isDetachedWorkloadPort(port);
     return isOnBridge && ownsPort(alias, port) ? { port, link } : null;
   }
 
@@ -181,7 +178,7 @@ export class Connector {
     for (const { destination, gateway } of routes) {
       const text = formatCidr(destination);
       const same = ip
-        .routes(netns, familyOf(destination.address))
+        .routes(netns, ipFamily(destination.address))
         .filter((route) => formatCidr(route.destination) === text);
       if (same.length === 0) ip.change(netns, [{ addRoute: destination, gateway, dev }]);
       else if (!same.some(({ device }) => device === dev)) elsewhere.push(destination);
@@ -196,15 +193,15 @@ export class Connector {
   moveRoutes(
     netns: NetnsHandle,
     dev: string,
-    former: readonly RouteOut[],
-    wanted: readonly RouteOut[],
+    former: readonly GatewayRoute[],
+    wanted: readonly GatewayRoute[],
   ): void {
     const { ip } = this.#deps;
     for (const { destination: text, gateway } of wanted) {
       const destination = parseCidr(text);
       const before = former.find((route) => route.destination === text)?.gateway ?? '';
       const same = ip
-        .routes(netns, familyOf(destination.address))
+        .routes(netns, ipFamily(destination.address))
         .filter((route) => formatCidr(route.destination) === text && route.device !== '');
       const own = same.find((route) => route.device === dev && route.gateway === before);
       if (gateway === own?.gateway || (own === undefined && same.length > 0)) continue;
@@ -216,12 +213,12 @@ export class Connector {
   }
 
   /** Updates an existing interface's derived IPv6 addresses to match the current prefix. */
-  async renewTwins(
+  async syncDerivedIpv6(
     netns: NetnsHandle,
-    { port, link }: Connection,
+    { port, link }: WorkloadVeth,
     requested: readonly Cidr[],
   ): Promise<void> {
-    const { missing, stale } = this.#deps.twins.review(link.addresses, requested);
+    const { missing, stale } = this.#deps.twins.diff(link.addresses, requested);
     const place = { netns, interfaceName: link.name, port, guardsMulticast: true };
     const all = [...link.addresses, ...missing];
     if (missing.length > 0) await this.#setUp(place, all, missing);
@@ -235,7 +232,7 @@ export class Connector {
    */
   async removeAddresses(
     netns: NetnsHandle,
-    { port, link }: Connection,
+    { port, link }: WorkloadVeth,
     removed: readonly Cidr[],
   ): Promise<void> {
     const gone = link.addresses.filter((cidr) => hasCidr(removed, cidr));
@@ -251,14 +248,14 @@ export class Connector {
   ): Promise<void> {
     const { ip, nft, sysctl, twins } = this.#deps;
     // Self-assigned IPv6 addresses do not count, so they do not keep the interface alive.
-    if (twins.reduce(rest).length === 0) {
+    if (twins.withoutDerived(rest).length === 0) {
       await this.detach(port);
-      if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, guardChain(dev));
+      if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, multicastGuardChainName(dev));
       return;
     }
     // Interfaces created by Weave Net 2 lack promote_secondaries, so deleting one address could
     // delete others.
-    sysctl.writeAll(netns, neighbourSettings(dev));
+    sysctl.writeAll(netns, neighbourSysctls(dev));
     ip.change(
       netns,
       removed.map((cidr) => ({ deleteAddress: cidr, dev })),
@@ -284,7 +281,7 @@ export class Connector {
     for (const cidr of wanted) {
       if (!hasAddress(present, cidr) && !hasAddress(missing, cidr)) missing.push(cidr);
     }
-    const count = this.#deps.twins.reduce([...present, ...missing]).length;
+    const count = this.#deps.twins.withoutDerived([...present, ...missing]).length;
     if (count <= MAX_WORKLOAD_ADDRESSES) return missing;
     const text = `a workload may have at most ${MAX_WORKLOAD_ADDRESSES} addresses`;
     throw new RequestError('too-many-addresses', text);
@@ -310,7 +307,7 @@ export class Connector {
       ...(alias === '' ? {} : { alias }),
     };
     const add = (): Port => {
-      const made = ip.addPair(pair);
+      const made = ip.addVethPair(pair);
       return { name, index: made.index, mac: made.mac, alias, master: this.#bridge, up: false };
     };
     try {
@@ -341,7 +338,7 @@ export class Connector {
     );
   }
 
-  async #openPort(plan: ConnectPlan, { port, link }: Connection): Promise<void> {
+  async #openPort(plan: ConnectPlan, { port, link }: WorkloadVeth): Promise<void> {
     const { ip, netns, sysctl, portSecurity } = this.#deps;
     const { pod, alias, hairpin } = plan;
     const { name } = port;
@@ -350,7 +347,7 @@ export class Connector {
       const addresses = plan.addresses.map(({ address }) => address);
       await portSecurity.add({ name, mac: parseMac(link.mac), addresses, pod });
     }
-    sysctl.writeAll(netns.host, portSettings(name));
+    sysctl.writeAll(netns.host, bridgePortSysctls(name));
     ip.change(netns.host, [
       {
         setLink: name,
@@ -372,7 +369,7 @@ export class Connector {
   ): Promise<void> {
     const { ip, nft, sysctl, netns: namespaces } = this.#deps;
     const { log } = this.#deps.env;
-    sysctl.writeAll(netns, neighbourSettings(dev, missing));
+    sysctl.writeAll(netns, neighbourSysctls(dev, missing));
     if (guardsMulticast) nft.guardMulticast(netns, multicastGuard(dev, addresses));
     const added = missing.map((cidr) => ({ addAddress: cidr, dev }));
     ip.change(netns, [...added, { setLink: dev, up: true }]);

@@ -8,7 +8,7 @@ import { z } from 'zod';
 import type { ContainerState } from '../../core/containers.js';
 import { errorText } from '../../core/errors.js';
 import type { Logger } from '../../core/log.js';
-import { type ContainerEvent, engineGet, followEvents } from './engine-api.js';
+import { type ContainerEvent, engineGet, watchContainerEvents } from './engine-api.js';
 import { isEngineUp } from './engine-presence.js';
 
 /** The initial backoff between attempts to connect to an engine. */
@@ -138,7 +138,7 @@ class Engine {
       this.#tryLater(MAX_STOPPED_MS);
       return;
     }
-    this.#endStream = followEvents(this.socketPath, {
+    this.#endStream = watchContainerEvents(this.socketPath, {
       onOpen: () => void this.#list(),
       onEvent: (event) => this.#handleEvent(event),
       onEnd: (reason) => this.#handleEnd(reason),

@@ -39,7 +39,7 @@ export interface EngineRequest {
   readonly timeoutMs?: number;
 }
 
-export interface EventHandlers {
+export interface ContainerEventHandlers {
   /** Called once the stream is open. All later events will be delivered. */
   readonly onOpen: () => void;
   readonly onEvent: (event: ContainerEvent) => void;
@@ -61,7 +61,10 @@ export async function engineGet(socketPath: string, path: string): Promise<unkno
 }
 
 /** Streams container events until the connection ends or the returned function is called. */
-export function followEvents(socketPath: string, handlers: EventHandlers): () => void {
+export function watchContainerEvents(
+  socketPath: string,
+  handlers: ContainerEventHandlers,
+): () => void {
   const filters = encodeURIComponent(JSON.stringify({ type: ['container'] }));
   let ended = false;
   const end = (reason: string): void => {

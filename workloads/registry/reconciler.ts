@@ -10,32 +10,32 @@ import { ATTACHMENT_PREFIX } from '../../api/cni.js';
 import { isContainerId } from '../../core/containers.js';
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
-import type { Resolver } from '../../core/io/netns-resolver.js';
+import type { ResolverConfig } from '../../core/io/netns-resolver.js';
 import { type Cidr, cidrContains, formatCidr, networkOf, parseCidr } from '../../core/ip.js';
-import type { Ipv6Twins } from '../../core/ipv6-twins.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
 import { SerialQueue } from '../../core/serial-queue.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostModules } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-modules.js';
 import { WORKLOAD_INTERFACE } from '../../host/linux/interface-names.js';
 import type { Attachment } from '../../host/linux/link-state.js';
-import type { BookRunner } from './book-runner.js';
-import type { Connector } from './connect.js';
+import type { WorkloadConnector } from './connect.js';
 import {
-  type Configuration,
-  type HostState,
-  ROUTES_OUT,
-  wantedConfiguration,
-} from './wanted-configuration.js';
-import type { StoredWorkload } from './workload-book.js';
+  DEFAULT_ROUTES,
+  desiredNetworkConfig,
+  type HostGatewayState,
+  type WorkloadNetworkConfig,
+} from './desired-config.js';
+import type { WorkloadRegistryRunner } from './registry-runner.js';
+import type { StoredWorkload } from './workload-registry.js';
 import { openTarget } from './workload-target.js';
 
 export interface ReconcilerDeps {
   readonly env: Env;
-  readonly workloads: Pick<BookRunner, 'book' | 'lead'>;
+  readonly workloads: Pick<WorkloadRegistryRunner, 'registry' | 'setRoutes'>;
   readonly host: Pick<HostNetwork, 'attachments' | 'exposures' | 'expose' | 'ipv6Forwarding'>;
-  readonly hostModules: Pick<HostModules, 'netns' | 'engines'>;
-  readonly connector: Pick<Connector, 'find' | 'moveRoutes' | 'renewTwins'>;
-  readonly twins: Ipv6Twins;
+  readonly hostDeps: Pick<HostDeps, 'netns' | 'engines'>;
+  readonly connector: Pick<WorkloadConnector, 'find' | 'moveRoutes' | 'syncDerivedIpv6'>;
+  readonly twins: Ipv6Mapping;
   /**
    * The allocation range, in which this host can get a gateway address for any workload. Null if
    * IPAM is disabled.
@@ -44,22 +44,22 @@ export interface ReconcilerDeps {
   /**
    * Returns the resolver settings for a workload with the given gateway, or null if there are none.
    */
-  readonly resolverBeside: HostState['resolverBeside'];
+  readonly resolverForGateway: HostGatewayState['resolverForGateway'];
   /**
    * Writes or removes a named namespace's resolv.conf. Returns an error message, or null on
    * success.
    */
-  readonly setResolver: (name: string, resolver: Resolver | null) => string | null;
+  readonly setResolver: (name: string, resolver: ResolverConfig | null) => string | null;
 }
 
 interface DesiredState {
   readonly entry: StoredWorkload;
-  readonly wanted: Configuration;
+  readonly wanted: WorkloadNetworkConfig;
   /** A fingerprint of the desired configuration, used to skip workloads that are up to date. */
   readonly key: string;
 }
 
-export class Reconciler {
+export class WorkloadReconciler {
   readonly #deps: ReconcilerDeps;
   readonly #queue = new SerialQueue();
   /**
@@ -84,15 +84,18 @@ export class Reconciler {
    * none.
    */
   gatewayOf(id: string): string | null {
-    const entry = this.#deps.workloads.book.attached().find((one) => one.id === id);
+    const entry = this.#deps.workloads.registry.attached().find((one) => one.id === id);
     if (entry === undefined) return null;
-    const { routes } = this.#desiredState({ ...entry, routes: ROUTES_OUT }, this.#state()).wanted;
+    const { routes } = this.#desiredState(
+      { ...entry, routes: DEFAULT_ROUTES },
+      this.#state(),
+    ).wanted;
     return routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null;
   }
 
   /** Returns the gateway and DNS settings to offer to a VM with this address. */
-  async configurationOf(cidr: Cidr): Promise<Configuration> {
-    const wanted = wantedConfiguration({ routes: ROUTES_OUT }, [cidr], this.#state());
+  async configurationOf(cidr: Cidr): Promise<WorkloadNetworkConfig> {
+    const wanted = desiredNetworkConfig({ routes: DEFAULT_ROUTES }, [cidr], this.#state());
     await this.#promoteGateways([{ wanted }]);
     return wanted;
   }
@@ -101,7 +104,7 @@ export class Reconciler {
     const { workloads, host } = this.#deps;
     const { health } = this.#deps.env;
     const state = this.#state();
-    const all = workloads.book.attached().map((entry) => this.#desiredState(entry, state));
+    const all = workloads.registry.attached().map((entry) => this.#desiredState(entry, state));
     const due = all.filter(({ entry, key }) => this.#done.get(entry.id) !== key);
     this.#done = new Map(
       all.filter((one) => !due.includes(one)).map(({ entry, key }) => [entry.id, key]),
@@ -115,7 +118,7 @@ export class Reconciler {
         if (!isNamespace(entry)) attachments ??= await host.attachments();
         await this.#apply(one, attachments ?? []);
         this.#done.set(entry.id, key);
-        if (entry.routes.length > 0) workloads.lead(entry.id, wanted.routes);
+        if (entry.routes.length > 0) workloads.setRoutes(entry.id, wanted.routes);
       } catch (error) {
         errors.set(
           entry.id,
@@ -131,22 +134,22 @@ export class Reconciler {
     health.set('workload gateway', this.#missingText(all));
   }
 
-  #desiredState(entry: StoredWorkload, state: HostState): DesiredState {
-    const cidrs = this.#deps.twins.complete((entry.spec?.cidrs ?? []).map(parseCidr));
+  #desiredState(entry: StoredWorkload, state: HostGatewayState): DesiredState {
+    const cidrs = this.#deps.twins.withDerived((entry.spec?.cidrs ?? []).map(parseCidr));
     // A pod keeps the routes that were reported to its runtime, even if IPv6 forwarding is disabled
     // later.
     const forwardsIpv6 = state.forwardsIpv6 || entry.id.startsWith(ATTACHMENT_PREFIX);
-    const wanted = wantedConfiguration(entry, cidrs, { ...state, forwardsIpv6 });
+    const wanted = desiredNetworkConfig(entry, cidrs, { ...state, forwardsIpv6 });
     return { entry, wanted, key: JSON.stringify([entry.port, wanted]) };
   }
 
-  #state(): HostState {
-    const { host, twins, resolverBeside } = this.#deps;
+  #state(): HostGatewayState {
+    const { host, twins, resolverForGateway } = this.#deps;
     const exposed = host.exposures().map(({ cidr }) => parseCidr(cidr));
     return {
-      addresses: exposed.flatMap((cidr) => twins.complete([cidr])),
+      addresses: exposed.flatMap((cidr) => twins.withDerived([cidr])),
       forwardsIpv6: host.ipv6Forwarding.isOn,
-      resolverBeside,
+      resolverForGateway,
     };
   }
 
@@ -158,25 +161,25 @@ export class Reconciler {
     const { host, twins } = this.#deps;
     const used = new Set(all.flatMap(({ wanted }) => wanted.routes.map(({ gateway }) => gateway)));
     for (const { cidr, automatic } of host.exposures()) {
-      const isUsed = twins.complete([parseCidr(cidr)]).some(({ address }) => used.has(address));
+      const isUsed = twins.withDerived([parseCidr(cidr)]).some(({ address }) => used.has(address));
       if (automatic && isUsed) await host.expose(cidr, { masquerade: true });
     }
   }
 
   async #apply({ entry, wanted }: DesiredState, attachments: readonly Attachment[]): Promise<void> {
-    const { hostModules, connector, setResolver } = this.#deps;
+    const { hostDeps, connector, setResolver } = this.#deps;
     const { id, port, spec, routes } = entry;
     const place = attachments.find(({ portName }) => portName === port);
     if (place === undefined && !isNamespace(entry)) return;
     const { interfaceName: dev = WORKLOAD_INTERFACE, netnsPath = id } = place ?? {};
-    const netns = await openTarget(netnsPath, hostModules);
+    const netns = await openTarget(netnsPath, hostDeps);
     try {
       const isPod = id.startsWith(ATTACHMENT_PREFIX);
       const found = connector.find(netns, dev, isPod ? id : '');
       if (found?.port.name !== port) return;
       // Pods cannot change their addresses, and Docker networks assign their own.
       if (!isPod && spec !== null) {
-        await connector.renewTwins(netns, found, spec.cidrs.map(parseCidr));
+        await connector.syncDerivedIpv6(netns, found, spec.cidrs.map(parseCidr));
       }
       connector.moveRoutes(netns, dev, routes, wanted.routes);
     } finally {
@@ -198,7 +201,7 @@ export class Reconciler {
     if (first === undefined) return null;
     const workloadName =
       others.length === 0 ? displayName(first) : `${displayName(first)} and ${others.length} more`;
-    return missingGateway(workloadName, first.spec?.cidrs ?? []);
+    return missingGatewayWarning(workloadName, first.spec?.cidrs ?? []);
   }
 }
 
@@ -206,7 +209,7 @@ export class Reconciler {
  * Returns the warning for a workload that has no gateway. The suggested subnet is that of its first
  * address.
  */
-export function missingGateway(workloadName: string, [first]: readonly string[]): string {
+export function missingGatewayWarning(workloadName: string, [first]: readonly string[]): string {
   const network = first === undefined ? 'its subnet' : formatCidr(networkOf(parseCidr(first)));
   return `${workloadName}: no default route or DNS server, because this host has no address in ${network}. To add one, run 'weave expose'`;
 }

@@ -2,7 +2,7 @@
  * Restores the entries that were added to a container's /etc/hosts, which the engine regenerates on
  * every start.
  */
-import type { HostsWishes } from '../../api/workloads.js';
+import type { EtcHostsSpec } from '../../api/workloads.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { addToHosts } from '../../core/etc-hosts-of-container.js';
 import { containerHosts } from '../../core/io/edit-container-hosts.js';
@@ -16,7 +16,7 @@ import { engineCall } from './engine-api.js';
 export async function restoreHosts(
   container: string,
   cidrs: readonly string[],
-  { own, others }: HostsWishes,
+  { own, others }: EtcHostsSpec,
   { engineSockets, log }: { readonly engineSockets: readonly string[]; readonly log: Logger },
 ): Promise<void> {
   try {

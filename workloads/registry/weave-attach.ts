@@ -5,9 +5,9 @@
 import { RequestError } from '../../core/errors.js';
 import { hasCidr, MULTICAST_NETWORK, parseHostCidr } from '../../core/host-cidr.js';
 import { type Cidr, formatCidr, parseCidr } from '../../core/ip.js';
-import type { HostModules, NetnsHandle } from '../../host/linux/host-modules.js';
+import type { HostDeps, NetnsHandle } from '../../host/linux/host-modules.js';
 import { WORKLOAD_INTERFACE, workloadPortName } from '../../host/linux/interface-names.js';
-import type { Connector } from './connect.js';
+import type { WorkloadConnector } from './connect.js';
 import { identifyTarget, openTarget } from './workload-target.js';
 
 /** The properties of a workload that address allocation needs. */
@@ -31,10 +31,10 @@ const MULTICAST_ROUTE = { destination: parseCidr(MULTICAST_NETWORK), gateway: nu
  * not a workload.
  */
 export class WeaveAttach {
-  readonly #connector: Connector;
-  readonly #deps: HostModules;
+  readonly #connector: WorkloadConnector;
+  readonly #deps: HostDeps;
 
-  constructor(connector: Connector, deps: HostModules) {
+  constructor(connector: WorkloadConnector, deps: HostDeps) {
     this.#connector = connector;
     this.#deps = deps;
   }
@@ -44,7 +44,7 @@ export class WeaveAttach {
     const { netns, ident } = await identifyTarget(target, this.#deps);
     try {
       const found = this.#connector.find(netns, WORKLOAD_INTERFACE, '');
-      const addresses = this.#deps.twins.reduce(found?.link.addresses ?? []);
+      const addresses = this.#deps.twins.withoutDerived(found?.link.addresses ?? []);
       return {
         ident,
         addresses,
@@ -76,7 +76,7 @@ export class WeaveAttach {
         netns,
         interfaceName: WORKLOAD_INTERFACE,
         alias: aliasOf(target),
-        addresses: this.#deps.twins.complete(addresses),
+        addresses: this.#deps.twins.withDerived(addresses),
         routes: multicastRoute ? [MULTICAST_ROUTE] : [],
         mac: null,
         mtu: null,
@@ -114,7 +114,7 @@ export class WeaveAttach {
         throw new RequestError('link-not-found', text, 409);
       }
       const { twins } = this.#deps;
-      const addresses = twins.reduce(found.link.addresses);
+      const addresses = twins.withoutDerived(found.link.addresses);
       const absent = wanted.find((cidr) => !hasCidr(addresses, cidr));
       if (absent !== undefined) {
         const text = `${formatCidr(absent)} is not attached to "${target}"`;
@@ -126,7 +126,7 @@ export class WeaveAttach {
       }
       const isSelected = (cidr: Cidr): boolean => wanted.length === 0 || hasCidr(wanted, cidr);
       const removed = addresses.filter(isSelected);
-      await this.#connector.removeAddresses(netns, found, twins.complete(removed));
+      await this.#connector.removeAddresses(netns, found, twins.withDerived(removed));
       return removed.map(formatCidr);
     });
   }

@@ -45,7 +45,7 @@ const name = z.object({
    */
   attached: z.boolean(),
   /** Whether the data is an IPv6 address derived from an IPv4 address. */
-  isTwin: z.boolean(),
+  isDerivedIpv6: z.boolean(),
 });
 const content = z.object({
   /** The peer name under which the DNS names were registered. */
@@ -157,7 +157,7 @@ export class WorkloadStore {
 
   /** Schedules a write. Call this after every change. */
   touch(): void {
-    this.#save.touch();
+    this.#save.markChanged();
   }
 
   /** Waits for pending changes to be written. Returns an error message if that failed, or null. */

@@ -5,7 +5,7 @@
  * Source: docs/reference/cli.md 9.
  */
 import type { ContainerEngines } from '../../core/containers.js';
-import { isShortage, RequestError } from '../../core/errors.js';
+import { isResourceExhaustion, RequestError } from '../../core/errors.js';
 import type { NetnsHandle, NetnsTool } from '../../host/linux/host-modules.js';
 
 const MAX_TARGET_LENGTH = 4096;
@@ -73,7 +73,7 @@ export function targetExists(target: string, netns: NetnsTool): boolean {
   } catch (error) {
     // On resource exhaustion, assume that the namespace exists, or the workload would lose its
     // addresses.
-    return isShortage(error);
+    return isResourceExhaustion(error);
   }
 }
 

@@ -15,7 +15,7 @@ import { sendFrame } from '../../sys/ethernet/packet-socket.js';
 
 /** Receives the looped ports once a second, in order to publish them to the other hosts. */
 export interface LoopListener {
-  review(loopedPorts: readonly string[]): void;
+  publish(loopedPorts: readonly string[]): void;
 }
 
 export interface LoopWatchDeps {
@@ -39,14 +39,14 @@ export function watchLoops(name: string, { host, facts, env }: LoopWatchDeps): v
   let known = '';
   let nextMs = 0;
   scheduler.every(TICK_MS, 'loops', () => {
-    const { otherPorts, hasNetworks, mac } = host.portSecurity.bridge;
-    const looped = otherPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
-    facts.review(looped);
-    const state = `${otherPorts} ${looped}`;
+    const { externalPorts, hasNetworks, mac } = host.portSecurity.bridge;
+    const looped = externalPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
+    facts.publish(looped);
+    const state = `${externalPorts} ${looped}`;
     // After a change, probe on the next tick, because the rules for a new port may not be applied
     // yet.
     if (state !== known) nextMs = 0;
-    const isDue = state === known && otherPorts.length > 0 && clock.nowMs() >= nextMs;
+    const isDue = state === known && externalPorts.length > 0 && clock.nowMs() >= nextMs;
     known = state;
     if (!isDue) return;
     nextMs =

@@ -61,7 +61,7 @@ const RENEWAL_S = 600;
  * Sharing it means that a server only reserves and pings one address, and one offer informs every
  * router.
  */
-export const SEARCH_CARD = 0x02_57_4e_44_00_00 as Mac;
+export const DHCP_PROBE_MAC = 0x02_57_4e_44_00_00 as Mac;
 /** The vendor class of the probes, which identifies them in the other server's log. */
 const SEARCH_VENDOR = 'weave-net-search';
 
@@ -71,7 +71,7 @@ export interface DhcpMessage {
   readonly isReply: boolean;
   readonly transaction: number;
   /** The client's hardware address (`chaddr`). */
-  readonly card: Mac;
+  readonly clientMac: Mac;
   /** The client's current address (`ciaddr`), or null if it has none. */
   readonly current: Ip | null;
   /** The requested IP address (option 50), or null. */
@@ -85,7 +85,7 @@ export interface DhcpMessage {
 }
 
 /** The network settings that are sent to a client along with its address. */
-export interface NetworkSettings {
+export interface DhcpLeaseSettings {
   readonly prefixLength: number;
   readonly gateway: Ip | null;
   readonly nameServer: Ip | null;
@@ -93,7 +93,7 @@ export interface NetworkSettings {
   readonly mtuBytes: number;
 }
 
-export interface Sender {
+export interface DhcpSender {
   readonly mac: Mac;
   readonly address: Ip;
 }
@@ -123,7 +123,7 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
   return {
     isReply,
     transaction,
-    card,
+    clientMac: card,
     current,
     type: options.get(Option.type)?.[0] ?? 0,
     wanted: address(Option.wanted),
@@ -154,10 +154,10 @@ function readOptions(reader: ByteReader): Map<number, Uint8Array> {
  * to answer ARP yet.
  */
 export function dhcpReply(
-  { type, transaction, card, current, client }: DhcpMessage,
-  from: Sender,
+  { type, transaction, clientMac: card, current, client }: DhcpMessage,
+  from: DhcpSender,
   address: Ip | null,
-  settings: NetworkSettings,
+  settings: DhcpLeaseSettings,
 ): Uint8Array {
   const granted = type === DhcpType.discover ? DhcpType.offer : DhcpType.ack;
   const { prefixLength, gateway, nameServer, domain, mtuBytes } = settings;
@@ -178,15 +178,27 @@ export function dhcpReply(
     [Option.domain, domain === null ? null : utf8(domain)],
     [Option.mtu, new ByteWriter(2).u16be(mtuBytes).finish()],
   ];
-  const head = { isReply: true, transaction, card, given: address, current: address && current };
+  const head = {
+    isReply: true,
+    transaction,
+    clientMac: card,
+    given: address,
+    current: address && current,
+  };
   const message = bootp(head, address === null ? options : [...options, ...lease]);
   const to = (address && current) ?? BROADCAST_IP;
   return toFrame(message, { from, to, mac: card, ports: [SERVER_PORT, CLIENT_PORT] });
 }
 
 /** Builds a DHCPDISCOVER that probes for other DHCP servers and requests a broadcast reply. */
-export function dhcpSearch(mac: Mac, transaction: number): Uint8Array {
-  const head = { isReply: false, transaction, card: SEARCH_CARD, current: null, given: null };
+export function dhcpServerProbe(mac: Mac, transaction: number): Uint8Array {
+  const head = {
+    isReply: false,
+    transaction,
+    clientMac: DHCP_PROBE_MAC,
+    current: null,
+    given: null,
+  };
   const message = bootp(head, [
     [Option.type, Uint8Array.of(DhcpType.discover)],
     [Option.vendor, utf8(SEARCH_VENDOR)],
@@ -200,13 +212,13 @@ const seconds = (value: number): Uint8Array => new ByteWriter(4).u32be(value).fi
 
 type Options = readonly (readonly [option: number, value: Uint8Array | null])[];
 
-interface Head extends Pick<DhcpMessage, 'isReply' | 'transaction' | 'card' | 'current'> {
+interface Head extends Pick<DhcpMessage, 'isReply' | 'transaction' | 'clientMac' | 'current'> {
   readonly given: Ip | null;
 }
 
 /** Encodes a BOOTP message. Options whose value is null are omitted. */
 function bootp(head: Head, options: Options): Uint8Array {
-  const { isReply, transaction, card, current, given } = head;
+  const { isReply, transaction, clientMac: card, current, given } = head;
   const writer = new ByteWriter(512)
     .bytes(Uint8Array.of(isReply ? 2 : 1, 1, 6, 0))
     .u32be(transaction)
@@ -224,7 +236,7 @@ function bootp(head: Head, options: Options): Uint8Array {
 }
 
 interface Endpoints {
-  readonly from: Sender;
+  readonly from: DhcpSender;
   readonly to: Ip;
   readonly mac: Mac;
   readonly ports: readonly [from: number, to: number];

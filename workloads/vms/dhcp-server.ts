@@ -54,7 +54,7 @@ export class DhcpServer {
    * @param isLocal Whether the client is attached to this host.
    */
   handleMessage(message: DhcpMessage, isLocal: boolean, nowMs: number): void {
-    const { type, card, server, current, wanted } = message;
+    const { type, clientMac: card, server, current, wanted } = message;
     const own = this.#view.ownAddress();
     if (own === null) return;
     if (server !== null && server !== own) {
@@ -100,12 +100,12 @@ export class DhcpServer {
   }
 
   #reply(message: DhcpMessage, address: Ip | null): void {
-    this.#waiting.delete(message.card);
+    this.#waiting.delete(message.clientMac);
     this.#actions.push({ type: 'answer', message, address });
   }
 
   #wait(message: DhcpMessage, nowMs: number): void {
-    const atMs = this.#waiting.get(message.card)?.atMs ?? nowMs + REPLY_DELAY_MS;
-    if (this.#waiting.size < MAX_WAITING) this.#waiting.set(message.card, { message, atMs });
+    const atMs = this.#waiting.get(message.clientMac)?.atMs ?? nowMs + REPLY_DELAY_MS;
+    if (this.#waiting.size < MAX_WAITING) this.#waiting.set(message.clientMac, { message, atMs });
   }
 }

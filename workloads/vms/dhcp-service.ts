@@ -9,24 +9,24 @@ import { formatIpv4, type Ipv4 } from '../../core/ipv4.js';
 import { type Mac, parseMac } from '../../core/mac.js';
 import { randomBelow } from '../../core/random.js';
 import type { HostNetwork } from '../../host/host-network.js';
-import type { HostModules } from '../../host/linux/host-modules.js';
+import type { HostDeps } from '../../host/linux/host-modules.js';
 import type { IpamRunner } from '../../ipam/io/runner.js';
 import type { MeshRunner } from '../../mesh/io/runner.js';
 import { DhcpSocket } from '../../sys/ethernet/dhcp-socket.js';
 import { sendFrame } from '../../sys/ethernet/packet-socket.js';
-import { hostLabel } from '../names/host-names.js';
-import type { Configuration } from '../registry/wanted-configuration.js';
+import { toDnsLabel } from '../names/host-names.js';
+import type { WorkloadNetworkConfig } from '../registry/desired-config.js';
 import {
+  DHCP_PROBE_MAC,
   type DhcpMessage,
   DhcpType,
   dhcpReply,
-  dhcpSearch,
+  dhcpServerProbe,
   parseDhcp,
-  SEARCH_CARD,
 } from './dhcp-message.js';
 import { type DhcpAction, DhcpServer } from './dhcp-server.js';
-import type { MachineService } from './machine-service.js';
-import { machineId } from './machines.js';
+import { vmIdForMac } from './vm-registry.js';
+import type { VmService } from './vm-service.js';
 
 export interface DhcpServiceOptions {
   readonly bridge: string;
@@ -36,15 +36,18 @@ export interface DhcpServiceOptions {
 
 export interface DhcpServiceDeps {
   readonly env: Env;
-  readonly machines: Pick<MachineService, 'beside' | 'admit' | 'isNeeded' | 'note' | 'present'>;
+  readonly machines: Pick<
+    VmService,
+    'localVmPorts' | 'admit' | 'isNeeded' | 'note' | 'externalPortNames'
+  >;
   /** Applies a VM's access rules. It is called before the VM receives its address. */
   readonly protect: (id: string) => Promise<void>;
   readonly runner: IpamRunner;
   readonly mesh: Pick<MeshRunner, 'status'>;
   readonly host: Pick<HostNetwork, 'exposures'>;
-  readonly hostModules: Pick<HostModules, 'ip' | 'netns'>;
+  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
   /** Returns the gateway and DNS settings for a workload with this address. */
-  readonly configurationOf: (cidr: Cidr) => Promise<Configuration>;
+  readonly configurationOf: (cidr: Cidr) => Promise<WorkloadNetworkConfig>;
 }
 
 const READ_MS = 200;
@@ -90,7 +93,7 @@ export class DhcpService {
     this.#deps = deps;
     this.#server = new DhcpServer({
       ownAddress: () => this.#ownAddress(),
-      held: (card) => this.#held(machineId(card)).map(({ address }) => address),
+      held: (card) => this.#held(vmIdForMac(card)).map(({ address }) => address),
       isLost: (address) => this.#isLost(address),
     });
     deps.env.scheduler.every(READ_MS, 'DHCP server', () => this.#poll());
@@ -119,7 +122,7 @@ export class DhcpService {
     const { clock } = this.#deps.env;
     const nowMs = clock.nowMs();
     const frames = this.#receive();
-    if (frames.length > 0) this.#localVms = machines.beside();
+    if (frames.length > 0) this.#localVms = machines.localVmPorts();
     for (const frame of frames) {
       try {
         this.#handle(parseDhcp(frame), nowMs);
@@ -148,7 +151,7 @@ export class DhcpService {
     }
     const isDue = nowMs - atMs >= SEARCH_MS && machines.isNeeded;
     const isNew = nowMs < this.#settledMs && this.#other === null;
-    if (isDue || isNew || ports !== machines.present) this.#probeForServers(nowMs);
+    if (isDue || isNew || ports !== machines.externalPortNames) this.#probeForServers(nowMs);
   }
 
   /**
@@ -173,12 +176,12 @@ export class DhcpService {
   }
 
   #handle(message: DhcpMessage, nowMs: number): void {
-    const { isReply, server, card } = message;
+    const { isReply, server, clientMac: card } = message;
     // Accept any reply to a probe, including late replies and replies to other routers.
-    if (card === SEARCH_CARD && isReply && server !== null) {
+    if (card === DHCP_PROBE_MAC && isReply && server !== null) {
       this.#other = { address: server, search: this.#search.number };
     }
-    if (card === SEARCH_CARD || isReply) return;
+    if (card === DHCP_PROBE_MAC || isReply) return;
     const isLocal = this.#localVms.has(card);
     this.#isUsed ||= isLocal;
     if (this.#other !== null || nowMs < this.#readyMs) return;
@@ -203,23 +206,23 @@ export class DhcpService {
     const number = 1 + randomBelow(this.#deps.env.random, 0xffff_fffe);
     const { reach } = this.#reach();
     if (reach > this.#search.reach) this.#certainMs = nowMs + PROBE_TIMEOUT_MS;
-    this.#search = { number, atMs: nowMs, ports: this.#deps.machines.present, reach };
+    this.#search = { number, atMs: nowMs, ports: this.#deps.machines.externalPortNames, reach };
     this.#readyMs = Math.min(this.#readyMs, nowMs + PROBE_TIMEOUT_MS);
     this.#settledMs = Math.min(this.#settledMs, nowMs + SETTLING_MS);
-    sendFrame(this.#options.bridge, dhcpSearch(parseMac(this.#bridge().mac), number));
+    sendFrame(this.#options.bridge, dhcpServerProbe(parseMac(this.#bridge().mac), number));
   }
 
   async #perform(action: DhcpAction): Promise<void> {
     const { runner, machines } = this.#deps;
     if (action.type === 'declined') {
-      await runner.free(machineId(action.card), action.address);
+      await runner.free(vmIdForMac(action.card), action.address);
       return;
     }
     const { message } = action;
     const address = action.type === 'answer' ? action.address : await this.#obtain(action);
     if (address === null && action.type === 'obtain') return;
-    machines.note(message.card, hostLabel(message.hostName));
-    await this.#deps.protect(machineId(message.card));
+    machines.note(message.clientMac, toDnsLabel(message.hostName));
+    await this.#deps.protect(vmIdForMac(message.clientMac));
     await this.#reply(message, address);
   }
 
@@ -229,8 +232,8 @@ export class DhcpService {
    */
   async #obtain({ message, wanted }: DhcpAction & { type: 'obtain' }): Promise<Ip | null> {
     const { runner, machines } = this.#deps;
-    const { card, type } = message;
-    const ident = machineId(card);
+    const { clientMac: card, type } = message;
+    const ident = vmIdForMac(card);
     const port = this.#localVms.get(card);
     if (this.#other !== null || port === undefined || !machines.admit(card, port)) return null;
     for (const { address } of this.#held(ident)) await runner.free(ident, address);
@@ -259,7 +262,7 @@ export class DhcpService {
   async #reply(message: DhcpMessage, address: Ip | null): Promise<void> {
     const { configurationOf } = this.#deps;
     const own = this.#ownAddress();
-    const cidr = this.#held(machineId(message.card)).find((one) => one.address === address);
+    const cidr = this.#held(vmIdForMac(message.clientMac)).find((one) => one.address === address);
     if (own === null || (address !== null && cidr === undefined)) return;
     const { routes, resolver } = cidr ? await configurationOf(cidr) : EMPTY_CONFIGURATION;
     const { mac, mtu } = this.#bridge();
@@ -291,11 +294,11 @@ export class DhcpService {
   }
 
   #bridge() {
-    const { ip, netns } = this.#deps.hostModules;
+    const { ip, netns } = this.#deps.hostDeps;
     const bridge = ip.links(netns.host).find(({ name }) => name === this.#options.bridge);
     if (bridge === undefined) throw new Error(`the bridge ${this.#options.bridge} does not exist`);
     return bridge;
   }
 }
 
-const EMPTY_CONFIGURATION: Configuration = { routes: [], resolver: null };
+const EMPTY_CONFIGURATION: WorkloadNetworkConfig = { routes: [], resolver: null };

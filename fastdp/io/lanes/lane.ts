@@ -13,7 +13,7 @@ import type {
 } from '../../../mesh/overlay.js';
 import { ControlTag } from '../../link/contact-interface.js';
 import type { SleeveOverlay } from '../sleeve-overlay.js';
-import type { Steering } from '../steering.js';
+import type { QueueSteering } from '../steering.js';
 
 const MAX_PORT = 65_535;
 
@@ -42,7 +42,7 @@ export class Lane implements Overlay {
   onEvent: (event: OverlayEvent) => void = () => {};
   readonly #number: number;
   readonly #plane: SleeveOverlay;
-  readonly #steering: Steering;
+  readonly #steering: QueueSteering;
   /** Links by connection ID, oldest first. BOUNDED by the number of connections. */
   readonly #links = new Map<number, LaneLink>();
   /** Peers that are reachable without a relay. */
@@ -53,7 +53,7 @@ export class Lane implements Overlay {
   #stopReason: string | null = null;
 
   /** Creates a lane. `number` starts at 1 and is also the index of the lane's TAP queue. */
-  constructor(number: number, plane: SleeveOverlay, steering: Steering) {
+  constructor(number: number, plane: SleeveOverlay, steering: QueueSteering) {
     this.name = `lane${number}`;
     this.#number = number;
     this.#plane = plane;
@@ -62,7 +62,7 @@ export class Lane implements Overlay {
   }
 
   prepare(peering: OverlayPeering): void {
-    const { connId, remotePeer: peer, remotePort, others = [] } = peering;
+    const { connId, remotePeer: peer, remotePort, alternativeEndpoints: others = [] } = peering;
     const port = remotePort === null ? null : lanePort(remotePort, this.#number);
     const fault =
       (port ?? 0) > MAX_PORT
@@ -76,7 +76,7 @@ export class Lane implements Overlay {
     this.#links.set(connId, { peer, isUpHere: false, isUpThere: false, hasMtu: false });
     const moved = others.map(({ ip, port }) => ({ ip, port: lanePort(port, this.#number) }));
     const usable = moved.filter(({ port }) => port <= MAX_PORT);
-    this.#plane.prepare({ ...peering, remotePort: port, others: usable });
+    this.#plane.prepare({ ...peering, remotePort: port, alternativeEndpoints: usable });
     this.#steer();
   }
 

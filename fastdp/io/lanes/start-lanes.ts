@@ -10,25 +10,25 @@ import type { Logger } from '../../../core/log.js';
 import { lanePort } from '../../../core/ports.js';
 import type { SleeveOptions } from '../messages.js';
 import { SleeveOverlay } from '../sleeve-overlay.js';
-import type { Steering } from '../steering.js';
+import type { QueueSteering } from '../steering.js';
 import { Lane } from './lane.js';
 
 /**
  * Returns the default number of lanes for this host's CPU count. Each lane costs about 18 MB and
  * competes with workloads for CPU.
  */
-export function usualLanes(): number {
+export function defaultLaneCount(): number {
   const cores = availableParallelism();
   return cores >= 16 ? MAX_LANES : cores >= 8 ? 1 : 0;
 }
 
-export interface LanesModules {
+export interface LanesDeps {
   /**
    * The primary data plane, which must have been started with the same options and steering
    * handles.
    */
   readonly starting: Promise<SleeveOverlay>;
-  readonly steering: Steering;
+  readonly steering: QueueSteering;
   readonly log: Logger;
   /**
    * Called with the number of running lanes and the reason when fewer are running than requested.
@@ -43,7 +43,7 @@ export interface LanesModules {
 export async function startLanes(
   count: number,
   options: SleeveOptions,
-  { starting, steering, log, onFault }: LanesModules,
+  { starting, steering, log, onFault }: LanesDeps,
 ): Promise<readonly Lane[]> {
   // All threads load concurrently. Offloads are per-device settings, so lanes must match the
   // primary data plane.
@@ -67,7 +67,7 @@ export async function startLanes(
   if (refused?.status === 'rejected') onFault(planes.length, errorText(refused.reason));
   const lanes = planes.map((plane, index) => new Lane(index + 1, plane, steering));
   for (const [index, plane] of planes.entries()) {
-    plane.onHeard = (heard) => first.hear(heard);
+    plane.onHeard = (heard) => first.learnFromLane(heard);
     plane.onDeviceEvent = (event) => {
       if (event.type === 'tap-opened') planes[index + 1]?.reopenTap();
       if (event.type !== 'loop-ended') return;

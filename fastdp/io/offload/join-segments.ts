@@ -10,7 +10,7 @@
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { foldSum, sumWords } from '../../packet/checksum.js';
-import { TCP, type Transport, transportOf, UDP } from '../../packet/transport.js';
+import { findTransportProtocol, TCP, type TransportProtocol, UDP } from '../../packet/transport.js';
 import {
   ETHERTYPE_IPV4,
   ETHERTYPE_IPV6,
@@ -31,12 +31,12 @@ const DF = 0x4000;
 /** Largest value that the IP length field can hold. */
 const MAX_PACKET_BYTES = 65535;
 /** Maximum number of segments coalesced into one frame. */
-export const MAX_JOINED = 64;
+export const MAX_COALESCED_SEGMENTS = 64;
 /** Combined size of the Ethernet header, the IPv6 header and the longest TCP header. */
 const MAX_HEADER_BYTES = 14 + 40 + 60;
 
 /** A coalesced frame, ready to be written. It is valid only during the call that receives it. */
-export interface JoinedFrame {
+export interface CoalescedFrame {
   /** The vnet header, followed by the frame's Ethernet, IP and transport headers. */
   readonly header: Uint8Array;
   readonly headerBytes: number;
@@ -46,19 +46,24 @@ export interface JoinedFrame {
   readonly pieceCount: number;
 }
 
-export interface JoinSink {
+export interface CoalescerSink {
   /** Writes a single frame. Returns false if the device rejected it. */
-  writeSingle(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean;
-  writeJoined(buffer: Uint8Array, frame: JoinedFrame): boolean;
+  writeSingle(
+    buffer: Uint8Array,
+    offset: number,
+    frameBytes: number,
+    mayBePartial: boolean,
+  ): boolean;
+  writeJoined(buffer: Uint8Array, frame: CoalescedFrame): boolean;
 }
 
-export class FrameJoiner {
-  readonly #sink: JoinSink;
+export class SegmentCoalescer {
+  readonly #sink: CoalescerSink;
   readonly #joinsUdp: boolean;
   readonly #header = new Uint8Array(VNET_HEADER_BYTES + MAX_HEADER_BYTES);
   readonly #headerView = new DataView(this.#header.buffer);
-  readonly #pieceOffsets = new Int32Array(MAX_JOINED);
-  readonly #pieceBytes = new Int32Array(MAX_JOINED);
+  readonly #pieceOffsets = new Int32Array(MAX_COALESCED_SEGMENTS);
+  readonly #pieceBytes = new Int32Array(MAX_COALESCED_SEGMENTS);
   readonly #joined = {
     header: this.#header,
     headerBytes: 0,
@@ -74,7 +79,7 @@ export class FrameJoiner {
   #firstAt = 0;
   #frameBytes = 0;
   #headerBytes = 0;
-  #transport: Transport = TCP;
+  #transport: TransportProtocol = TCP;
   /** Offset of the transport header within a frame. */
   #start = 0;
   #isIpv6 = false;
@@ -84,14 +89,14 @@ export class FrameJoiner {
   #flags = 0;
   #firstVerified = false;
   /** Whether the first segment may have a partial checksum. */
-  #mayBeOpen = false;
+  #mayBePartial = false;
   /** Pseudo-header sum of the flow's addresses and protocol. */
   #flowSum = 0;
   /** Sum of the IPv4 header, excluding the length, identification and checksum fields. */
   #ipSum = 0;
 
   /** Creates a coalescer. `joinsUdp` must be true only if the device accepts UDP GSO frames. */
-  constructor(sink: JoinSink, joinsUdp: boolean) {
+  constructor(sink: CoalescerSink, joinsUdp: boolean) {
     this.#sink = sink;
     this.#joinsUdp = joinsUdp;
   }
@@ -106,18 +111,18 @@ export class FrameJoiner {
   }
 
   /** Writes a frame, or queues it for coalescing. Returns false if an immediate write failed. */
-  write(buffer: Uint8Array, offset: number, frameBytes: number, mayBeOpen: boolean): boolean {
+  write(buffer: Uint8Array, offset: number, frameBytes: number, mayBePartial: boolean): boolean {
     if (buffer === this.#buffer) {
-      if (this.#count > 0 && this.#append(offset, frameBytes, mayBeOpen)) return true;
+      if (this.#count > 0 && this.#append(offset, frameBytes, mayBePartial)) return true;
       const start = this.#transportOffset(offset, frameBytes);
       if (start > 0) {
         this.flush();
-        this.#begin(offset, frameBytes, start, mayBeOpen);
+        this.#begin(offset, frameBytes, start, mayBePartial);
         return true;
       }
     }
     this.flush();
-    return this.#sink.writeSingle(buffer, offset, frameBytes, mayBeOpen);
+    return this.#sink.writeSingle(buffer, offset, frameBytes, mayBePartial);
   }
 
   /** Writes the pending segments. */
@@ -127,7 +132,7 @@ export class FrameJoiner {
     this.#count = 0;
     const buffer = this.#buffer as Uint8Array;
     if (count === 1) {
-      this.#sink.writeSingle(buffer, this.#firstAt, this.#frameBytes, this.#mayBeOpen);
+      this.#sink.writeSingle(buffer, this.#firstAt, this.#frameBytes, this.#mayBePartial);
       return;
     }
     this.#finishHeader();
@@ -172,11 +177,13 @@ export class FrameJoiner {
     return headerBytes >= TCP.headerBytes && start + headerBytes < frameBytes ? start : 0;
   }
 
-  #begin(at: number, frameBytes: number, start: number, mayBeOpen: boolean): void {
+  #begin(at: number, frameBytes: number, start: number, mayBePartial: boolean): void {
     const view = this.#view;
     this.#start = start;
     this.#isIpv6 = start !== ETHERNET_BYTES + IPV4_BYTES;
-    this.#transport = transportOf(view.getUint8(at + (this.#isIpv6 ? 20 : 23))) as Transport;
+    this.#transport = findTransportProtocol(
+      view.getUint8(at + (this.#isIpv6 ? 20 : 23)),
+    ) as TransportProtocol;
     const isTcp = this.#transport === TCP;
     const transportBytes = isTcp ? (view.getUint8(at + start + 12) >>> 4) * 4 : UDP.headerBytes;
     this.#headerBytes = start + transportBytes;
@@ -187,7 +194,7 @@ export class FrameJoiner {
     if (isTcp) this.#nextSequence = (view.getInt32(at + start + 4) + this.#segmentBytes) | 0;
     this.#flags = isTcp ? view.getUint8(at + start + 13) : 0;
     this.#firstVerified = false;
-    this.#mayBeOpen = mayBeOpen;
+    this.#mayBePartial = mayBePartial;
     this.#pieceOffsets[0] = at + this.#headerBytes;
     this.#pieceBytes[0] = this.#segmentBytes;
   }
@@ -197,14 +204,14 @@ export class FrameJoiner {
    * The eligibility checks need not be repeated, because the headers must match those of the first
    * segment.
    */
-  #append(at: number, frameBytes: number, mayBeOpen: boolean): boolean {
+  #append(at: number, frameBytes: number, mayBePartial: boolean): boolean {
     const payload = frameBytes - this.#headerBytes;
     const last = this.#pieceBytes[this.#count - 1] as number;
     if (
       payload <= 0 ||
       payload > this.#segmentBytes ||
       last !== this.#segmentBytes ||
-      this.#count === MAX_JOINED ||
+      this.#count === MAX_COALESCED_SEGMENTS ||
       // Stop coalescing after PSH, because the sender wants the data delivered immediately.
       (this.#flags & TCP_PSH) !== 0 ||
       this.#frameBytes + payload - ETHERNET_BYTES > MAX_PACKET_BYTES ||
@@ -215,10 +222,10 @@ export class FrameJoiner {
     if (!this.#firstVerified) {
       this.#sumFlow();
       const firstBytes = this.#headerBytes + this.#segmentBytes;
-      if (!this.#isChecksumValid(this.#firstAt, firstBytes, this.#mayBeOpen)) return false;
+      if (!this.#isChecksumValid(this.#firstAt, firstBytes, this.#mayBePartial)) return false;
       this.#firstVerified = true;
     }
-    if (!this.#isChecksumValid(at, frameBytes, mayBeOpen)) return false;
+    if (!this.#isChecksumValid(at, frameBytes, mayBePartial)) return false;
     this.#pieceOffsets[this.#count] = at + this.#headerBytes;
     this.#pieceBytes[this.#count] = payload;
     this.#count++;
@@ -277,7 +284,7 @@ export class FrameJoiner {
   }
 
   /** Verifies a segment's IP and transport checksums. A partial checksum counts as valid. */
-  #isChecksumValid(at: number, frameBytes: number, mayBeOpen: boolean): boolean {
+  #isChecksumValid(at: number, frameBytes: number, mayBePartial: boolean): boolean {
     const view = this.#view;
     if (!this.#isIpv6) {
       // Verify the IPv4 header checksum here, because the coalesced frame gets a newly computed
@@ -289,7 +296,7 @@ export class FrameJoiner {
     const bytes = frameBytes - this.#start;
     const pseudo = this.#flowSum + bytes;
     const checksum = view.getUint16(start + this.#transport.checksumField);
-    if (mayBeOpen && checksum === foldSum(pseudo)) return true;
+    if (mayBePartial && checksum === foldSum(pseudo)) return true;
     // Do not coalesce UDP datagrams that have no checksum, since that would add one.
     if (checksum === 0 && this.#transport === UDP) return false;
     return foldSum(pseudo + sumWords(view, start, bytes)) === 0xffff;

@@ -6,8 +6,8 @@
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
 import { completeChecksum } from '../../packet/checksum.js';
-import { LargeFrame } from '../../packet/large-frame.js';
-import { OpenChecksum } from '../../packet/open-checksum.js';
+import { GsoFrame } from '../../packet/gso-frame.js';
+import { PartialChecksum } from '../../packet/partial-checksum.js';
 import { TCP, UDP } from '../../packet/transport.js';
 import {
   GSO_ECN,
@@ -28,11 +28,11 @@ export type FrameSink = (buffer: Uint8Array, offset: number, frameBytes: number)
  * Receives a GSO frame, which is valid only during the call. Returns the cost in frames, or 0 to
  * have the frame segmented.
  */
-export type LargeFrameSink = (frame: LargeFrame) => number;
+export type GsoFrameSink = (frame: GsoFrame) => number;
 
 export class FrameSplitter {
-  readonly #large = new LargeFrame();
-  readonly #partialChecksum = new OpenChecksum();
+  readonly #large = new GsoFrame();
+  readonly #partialChecksum = new PartialChecksum();
 
   /**
    * Delivers the frame in `buffer`, segmenting it in place if necessary. Returns the number of
@@ -44,7 +44,7 @@ export class FrameSplitter {
     view: DataView,
     bytes: number,
     sink: FrameSink,
-    onLarge?: LargeFrameSink,
+    onLarge?: GsoFrameSink,
   ): number {
     const frameBytes = bytes - VNET_HEADER_BYTES;
     if (frameBytes < 14) return -1;

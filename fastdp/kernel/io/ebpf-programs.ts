@@ -19,16 +19,16 @@ import { Errno } from '../../../sys/libc.js';
 import { Verdict } from '../../../sys/netlink/traffic-control.js';
 import { MIN_SEGMENT_BYTES } from '../../outbound/segment-limit.js';
 import {
-  ADDRESSES,
+  ADDRESSES_MAP_LAYOUT,
   ANY_VNI,
-  HANDED_UP_BYTES,
-  HEARTBEATS,
-  PAIRS,
-  REFUSALS,
-  type Refusal,
-  ROUTES,
-  SHORT_IDS,
-  TRAFFIC,
+  HEARTBEATS_MAP_LAYOUT,
+  KERNEL_DROP_REASONS,
+  type KernelDropReason,
+  PAIRS_MAP_LAYOUT,
+  PUNT_HEADER_BYTES,
+  ROUTES_MAP_LAYOUT,
+  SHORT_ID_COUNT,
+  TRAFFIC_MAP_LAYOUT,
   TUNNEL_KEY,
   TunnelFlag,
   VXLAN_PRIORITY,
@@ -98,7 +98,7 @@ const LONGEST_HEADERS = 18 + 40 + 60;
  * Assembles the egress program, which handles frames leaving the bridge. `tap` is the TAP device's
  * interface index.
  */
-export function outProgram(maps: MapFds, tap: number): Uint8Array {
+export function buildEgressProgram(maps: MapFds, tap: number): Uint8Array {
   const code = new BpfAssembler().copy(CONTEXT, 1);
   loadAddresses(code, Stack.source, 6, 'drop');
   code.storeConstant(2, 10, Stack.source + 6, 0);
@@ -108,9 +108,9 @@ export function outProgram(maps: MapFds, tap: number): Uint8Array {
   lookUp(code, maps.routes, Stack.index, 'router');
   code
     .copy(9, 0)
-    .load(4, 1, 9, ROUTES.flags)
+    .load(4, 1, 9, ROUTES_MAP_LAYOUT.flags)
     .jumpIf(1, '==', 0, 'router')
-    .load(4, 8, 9, ROUTES.maxFrame);
+    .load(4, 8, 9, ROUTES_MAP_LAYOUT.maxFrame);
   puntSyn(code);
   checkSize(code);
   code.label('fits');
@@ -119,7 +119,7 @@ export function outProgram(maps: MapFds, tap: number): Uint8Array {
   setTunnelKey(code, TUNNEL_KEY.oldBytes);
   code.jumpIf(0, '!=', 0, 'router').label('sent');
   code.set(1, VXLAN_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
-  count(code, maps.traffic, TRAFFIC.sent);
+  count(code, maps.traffic, TRAFFIC_MAP_LAYOUT.sent);
   code.label('pass').set(0, Verdict.pass).exit();
   // Drop frames with an all-zero destination, which the router would mistake for a punt header.
   code
@@ -141,9 +141,9 @@ function setTunnelKey(code: BpfAssembler, bytes: number): void {
   code
     .copy(1, CONTEXT)
     .copy(2, 9)
-    .addConstant(2, ROUTES.key)
+    .addConstant(2, ROUTES_MAP_LAYOUT.key)
     .set(3, bytes)
-    .load(4, 4, 9, ROUTES.flags)
+    .load(4, 4, 9, ROUTES_MAP_LAYOUT.flags)
     .call(Helper.setTunnelKey);
 }
 
@@ -184,8 +184,8 @@ function findSender(code: BpfAssembler): void {
     .store(4, 10, Stack.pair + 12, 1)
     .label('sender')
     .load(4, 1, 10, Stack.tunnelKey + TUNNEL_KEY.vni)
-    .store(4, 10, Stack.pair + PAIRS.vni, 1)
-    .storeConstant(4, 10, Stack.pair + PAIRS.mark, 1);
+    .store(4, 10, Stack.pair + PAIRS_MAP_LAYOUT.vni, 1)
+    .storeConstant(4, 10, Stack.pair + PAIRS_MAP_LAYOUT.mark, 1);
 }
 
 /**
@@ -193,7 +193,7 @@ function findSender(code: BpfAssembler): void {
  * workload MTU.
  */
 function puntSyn(code: BpfAssembler): void {
-  code.load(4, 1, 9, ROUTES.clamps).jumpIf(1, '==', 0, 'size');
+  code.load(4, 1, 9, ROUTES_MAP_LAYOUT.clamps).jumpIf(1, '==', 0, 'size');
   findTransport(code, 'syn', 'size');
   code
     .jumpIf(3, '!=', TCP, 'size')
@@ -278,7 +278,7 @@ function checkSize(code: BpfAssembler): void {
  * Assembles the ingress program, which handles frames received over VXLAN or injected by the
  * router.
  */
-export function inProgram(maps: MapFds, tap: number): Uint8Array {
+export function buildIngressProgram(maps: MapFds, tap: number): Uint8Array {
   const code = new BpfAssembler().copy(CONTEXT, 1);
   findSender(code);
   loadAddresses(code, Stack.destination, 12, 'malformed');
@@ -288,11 +288,11 @@ export function inProgram(maps: MapFds, tap: number): Uint8Array {
     .jumpIf(1, '==', 0, 'heartbeat');
   // Check the cached sender for this VNI first, and fall back to a hash lookup in `pairs`.
   code
-    .load(4, 7, 10, Stack.pair + PAIRS.vni)
-    .and(7, SHORT_IDS - 1)
+    .load(4, 7, 10, Stack.pair + PAIRS_MAP_LAYOUT.vni)
+    .and(7, SHORT_ID_COUNT - 1)
     .store(4, 10, Stack.index, 7);
   lookUp(code, maps.senders, Stack.index, 'search');
-  for (let at = 0; at < PAIRS.keyBytes; at += 8) {
+  for (let at = 0; at < PAIRS_MAP_LAYOUT.keyBytes; at += 8) {
     code
       .load(8, 1, 0, at)
       .load(8, 2, 10, Stack.pair + at)
@@ -301,7 +301,7 @@ export function inProgram(maps: MapFds, tap: number): Uint8Array {
   code.jump('known').label('search');
   lookUp(code, maps.pairs, Stack.pair, 'relayed');
   code.load(4, 7, 0, 0).store(4, 10, Stack.index, 7).label('known');
-  count(code, maps.traffic, TRAFFIC.received);
+  count(code, maps.traffic, TRAFFIC_MAP_LAYOUT.received);
   lookUp(code, maps.addresses, Stack.source, 'router');
   code
     .load(4, 1, 0, 0)
@@ -309,13 +309,13 @@ export function inProgram(maps: MapFds, tap: number): Uint8Array {
     // Punt broadcast and multicast frames, which may have to be forwarded to other peers.
     .load(1, 1, 10, Stack.destination)
     .jumpIf(1, 'bits', 1, 'router')
-    .load(4, 1, 0, ADDRESSES.seen)
+    .load(4, 1, 0, ADDRESSES_MAP_LAYOUT.seen)
     .jumpIf(1, '!=', 0, 'pass')
-    .storeConstant(4, 0, ADDRESSES.seen, 1)
+    .storeConstant(4, 0, ADDRESSES_MAP_LAYOUT.seen, 1)
     .label('pass')
     .set(0, Verdict.pass)
     .exit();
-  code.label('relayed').storeConstant(4, 10, Stack.pair + PAIRS.vni, ANY_VNI | 0);
+  code.label('relayed').storeConstant(4, 10, Stack.pair + PAIRS_MAP_LAYOUT.vni, ANY_VNI | 0);
   lookUp(code, maps.pairs, Stack.pair, 'stranger');
   puntToRouter(code, tap);
   recordHeartbeat(code, maps);
@@ -331,7 +331,7 @@ function puntToRouter(code: BpfAssembler, tap: number): void {
   code
     .label('router')
     .copy(1, CONTEXT)
-    .set(2, HANDED_UP_BYTES)
+    .set(2, PUNT_HEADER_BYTES)
     .set(3, 0)
     .call(Helper.changeHead)
     .jumpIf(0, '!=', 0, 'not-handed-on')
@@ -344,7 +344,7 @@ function puntToRouter(code: BpfAssembler, tap: number): void {
     .copy(1, CONTEXT)
     .set(2, 0)
     .stackAddress(3, Stack.header)
-    .set(4, HANDED_UP_BYTES)
+    .set(4, PUNT_HEADER_BYTES)
     .set(5, 0)
     .call(Helper.storeBytes)
     .jumpIf(0, '!=', 0, 'not-handed-on')
@@ -371,11 +371,11 @@ function recordHeartbeat(code: BpfAssembler, maps: MapFds): void {
   lookUp(code, maps.heartbeats, Stack.uid, 'bad-heartbeat');
   code
     .load(8, 1, 10, Stack.pair)
-    .store(8, 0, HEARTBEATS.remote, 1)
+    .store(8, 0, HEARTBEATS_MAP_LAYOUT.remote, 1)
     .load(8, 1, 10, Stack.pair + 8)
-    .store(8, 0, HEARTBEATS.remote + 8, 1)
+    .store(8, 0, HEARTBEATS_MAP_LAYOUT.remote + 8, 1)
     .load(8, 1, 10, Stack.rest)
-    .store(8, 0, HEARTBEATS.rest, 1)
+    .store(8, 0, HEARTBEATS_MAP_LAYOUT.rest, 1)
     // Increment the count last, so that a reader who sees the new count also sees the new data.
     .set(1, 1)
     .atomicAdd(8, 0, 0, 1)
@@ -383,8 +383,8 @@ function recordHeartbeat(code: BpfAssembler, maps: MapFds): void {
     .exit();
 }
 
-function refuse(code: BpfAssembler, maps: MapFds, reason: Refusal, label: string): void {
-  code.label(label).storeConstant(4, 10, Stack.index, REFUSALS.indexOf(reason));
+function refuse(code: BpfAssembler, maps: MapFds, reason: KernelDropReason, label: string): void {
+  code.label(label).storeConstant(4, 10, Stack.index, KERNEL_DROP_REASONS.indexOf(reason));
   lookUp(code, maps.refused, Stack.index, `${label} uncounted`);
   code.set(1, 1).atomicAdd(8, 0, 0, 1).label(`${label} uncounted`).set(0, Verdict.drop).exit();
 }
@@ -406,7 +406,7 @@ export function sourceTestProgram(): Uint8Array {
 }
 
 /** Assembles the program that redirects frames written to the TAP device into the bridge. */
-export function injectProgram(vxlan: number): Uint8Array {
+export function buildInjectProgram(vxlan: number): Uint8Array {
   return new BpfAssembler()
     .set(1, vxlan)
     .set(2, BPF_F_INGRESS)

@@ -5,9 +5,9 @@
  */
 import { errorText, WeaveError } from '../../../core/errors.js';
 import type { Logger } from '../../../core/log.js';
-import { BpfMap, BpfProgram, type MapShape, mapsOfProgram } from '../../../sys/bpf/bpf.js';
+import { BpfMap, type BpfMapSpec, BpfProgram, openProgramMaps } from '../../../sys/bpf/bpf.js';
 import { Errno, libc, sysError } from '../../../sys/libc.js';
-import { failedWith } from '../../../sys/netlink/netlink.js';
+import { hasErrno } from '../../../sys/netlink/netlink.js';
 import { type Link, RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 import {
   attachedPrograms,
@@ -18,20 +18,20 @@ import {
   refuseFilters,
 } from '../../../sys/netlink/traffic-control.js';
 import {
-  HEARTBEATS,
-  LAYOUT,
-  PAIRS,
-  REFUSALS,
-  ROUTES,
-  SENDERS,
-  SHORT_IDS,
-  TRAFFIC,
+  HEARTBEATS_MAP_LAYOUT,
+  KERNEL_DROP_REASONS,
+  MAP_LAYOUT_VERSION,
+  PAIRS_MAP_LAYOUT,
+  ROUTES_MAP_LAYOUT,
+  SENDERS_MAP_LAYOUT,
+  SHORT_ID_COUNT,
+  TRAFFIC_MAP_LAYOUT,
 } from '../map-layout.js';
 import {
-  injectProgram,
-  inProgram,
+  buildEgressProgram,
+  buildIngressProgram,
+  buildInjectProgram,
   type MapFds,
-  outProgram,
   sourceTestProgram,
 } from './ebpf-programs.js';
 import { ADDRESSES_SHAPE } from './mac-map.js';
@@ -44,20 +44,20 @@ const MAX_PAIRS = 16_384;
  */
 export const VXLAN_MTU = 65_450;
 
-const array = (valueBytes: number, maxEntries: number): MapShape => ({
+const array = (valueBytes: number, maxEntries: number): BpfMapSpec => ({
   type: 'array',
   keyBytes: 4,
   valueBytes,
   maxEntries,
 });
-const SHAPES: Readonly<Record<keyof MapFds, MapShape>> = {
+const SHAPES: Readonly<Record<keyof MapFds, BpfMapSpec>> = {
   addresses: ADDRESSES_SHAPE,
-  routes: array(ROUTES.valueBytes, SHORT_IDS),
-  senders: array(SENDERS.valueBytes, SHORT_IDS),
-  pairs: { type: 'hash', ...pick(PAIRS), maxEntries: MAX_PAIRS },
-  heartbeats: { type: 'hash', ...pick(HEARTBEATS), maxEntries: MAX_PAIRS },
-  traffic: array(TRAFFIC.valueBytes, SHORT_IDS),
-  refused: array(8, REFUSALS.length),
+  routes: array(ROUTES_MAP_LAYOUT.valueBytes, SHORT_ID_COUNT),
+  senders: array(SENDERS_MAP_LAYOUT.valueBytes, SHORT_ID_COUNT),
+  pairs: { type: 'hash', ...pick(PAIRS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
+  heartbeats: { type: 'hash', ...pick(HEARTBEATS_MAP_LAYOUT), maxEntries: MAX_PAIRS },
+  traffic: array(TRAFFIC_MAP_LAYOUT.valueBytes, SHORT_ID_COUNT),
+  refused: array(8, KERNEL_DROP_REASONS.length),
 };
 const NAMES = Object.keys(SHAPES) as (keyof MapFds)[];
 
@@ -172,9 +172,9 @@ export class KernelDevice {
       }
       attachPoints.push([name, device, direction]);
     };
-    attach(this.index, 'out', 'weave_out', outProgram(fds, tap));
-    attach(this.index, 'in', 'weave_in', inProgram(fds, tap));
-    attach(tap, 'in', INJECT, injectProgram(this.index));
+    attach(this.index, 'out', 'weave_out', buildEgressProgram(fds, tap));
+    attach(this.index, 'in', 'weave_in', buildIngressProgram(fds, tap));
+    attach(tap, 'in', INJECT, buildInjectProgram(this.index));
     this.#tapIndex = tap;
     this.#attachPoints = attachPoints;
   }
@@ -191,7 +191,7 @@ export class KernelDevice {
     try {
       return this.#repair();
     } catch (error) {
-      if (failedWith(error, Errno.ENODEV)) return null;
+      if (hasErrno(error, Errno.ENODEV)) return null;
       throw error;
     }
   }
@@ -241,7 +241,7 @@ export function removeKernelDevice(name: string, tapName: string): void {
  * Returns true if the kernel supports setting the tunnel source address per route.
  * @throws {SysError}
  */
-export function takesSource(): boolean {
+export function supportsTunnelSourceAddress(): boolean {
   const program = BpfProgram.load('weave_test', sourceTestProgram());
   try {
     return program.test(new Uint8Array(64)).result === 0;
@@ -254,7 +254,7 @@ function findLink(netlink: RouteNetlink, name: string): Link | null {
   try {
     return netlink.link(name);
   } catch (error) {
-    if (failedWith(error, Errno.ENODEV)) return null;
+    if (hasErrno(error, Errno.ENODEV)) return null;
     throw error;
   }
 }
@@ -276,7 +276,7 @@ function explainPortConflict(
   netlink: RouteNetlink,
   { name, port }: KernelDeviceOptions,
 ): unknown {
-  if (!failedWith(error, Errno.EEXIST) && !failedWith(error, Errno.EADDRINUSE)) return error;
+  if (!hasErrno(error, Errno.EEXIST) && !hasErrno(error, Errno.EADDRINUSE)) return error;
   const other = netlink.links().find((link) => link.vxlanPort === port && link.name !== name);
   const holder = other === undefined ? 'another process' : `the VXLAN device "${other.name}"`;
   const text = `UDP port ${port} is needed for VXLAN but is already in use by ${holder}`;
@@ -286,7 +286,7 @@ function explainPortConflict(
 /** Name prefix of Weave Net's eBPF programs. */
 const PROGRAM_PREFIX = 'weave_';
 
-const kernelName = (name: keyof MapFds): string => `wn${LAYOUT}_${name}`;
+const kernelName = (name: keyof MapFds): string => `wn${MAP_LAYOUT_VERSION}_${name}`;
 
 function createMaps(): KernelMaps {
   const maps: Partial<Record<keyof MapFds, BpfMap>> = {};
@@ -310,7 +310,7 @@ function inheritMaps(device: number, log: Logger): KernelMaps | null {
       const program = attachedPrograms(device, direction).find(({ name }) =>
         name.startsWith(PROGRAM_PREFIX),
       );
-      if (program !== undefined) found.push(...mapsOfProgram(program.id));
+      if (program !== undefined) found.push(...openProgramMaps(program.id));
     }
   } catch (error) {
     log.warn('failed to read the existing eBPF maps; recreating them', {
@@ -326,7 +326,7 @@ function inheritMaps(device: number, log: Logger): KernelMaps | null {
   return Object.fromEntries(NAMES.map((name, i) => [name, chosen[i]])) as unknown as KernelMaps;
 }
 
-const isShaped = (map: BpfMap, shape: MapShape): boolean =>
+const isShaped = (map: BpfMap, shape: BpfMapSpec): boolean =>
   map.shape.type === shape.type &&
   map.shape.keyBytes === shape.keyBytes &&
   map.shape.valueBytes === shape.valueBytes &&

@@ -7,7 +7,7 @@ import { errorCode, errorText } from '../../../core/errors.js';
 import type { Ip } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { wayTo } from '../../../core/socket-address.js';
+import { createUnderlayPath } from '../../../core/socket-address.js';
 import {
   ACTIVE_INTERVAL_MS,
   type ForwardingTables,
@@ -18,8 +18,8 @@ import {
 import { pathMtu } from '../../../sys/udp/udp-pair.js';
 import type { PeerTraffic } from '../../status.js';
 import { KernelPaths, type KernelRoute } from '../kernel-paths.js';
-import { type Refusal, vniSource } from '../map-layout.js';
-import { KernelDevice, removeKernelDevice, takesSource } from './kernel-device.js';
+import { type KernelDropReason, vniSource } from '../map-layout.js';
+import { KernelDevice, removeKernelDevice, supportsTunnelSourceAddress } from './kernel-device.js';
 import { KernelTables, type KernelTraffic } from './kernel-tables.js';
 import { VxlanSocket } from './vxlan-socket.js';
 
@@ -52,7 +52,7 @@ export interface KernelOverlayOptions {
 /** A snapshot of the kernel fast path's counters. */
 export interface KernelStatus {
   readonly traffic: readonly Omit<PeerTraffic, 'datagramsSent' | 'datagramsReceived'>[];
-  readonly refused: Readonly<Record<Refusal, number>>;
+  readonly refused: Readonly<Record<KernelDropReason, number>>;
 }
 
 export class KernelOverlay implements Overlay {
@@ -92,7 +92,7 @@ export class KernelOverlay implements Overlay {
     this.#device = device;
     this.#socket = socket;
     this.#tables = new KernelTables(device.maps);
-    const choosesSource = takesSource();
+    const choosesSource = supportsTunnelSourceAddress();
     this.#paths = new KernelPaths(options, {
       tables: this.#tables,
       // Send heartbeats from the same address as data frames, because the peer only accepts frames
@@ -291,7 +291,7 @@ export class KernelOverlay implements Overlay {
 
 function underlayMtu(remoteIp: Ip, localIp: Ip): number {
   try {
-    return pathMtu(wayTo({ ip: remoteIp, port: ANY_PORT }, localIp));
+    return pathMtu(createUnderlayPath({ ip: remoteIp, port: ANY_PORT }, localIp));
   } catch {
     // The route lookup failed. Heartbeats will discover the usable frame size.
     return DEFAULT_MTU;

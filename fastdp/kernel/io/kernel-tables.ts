@@ -2,17 +2,17 @@
  * Typed access to the eBPF maps of the kernel fast path. See ../map-layout.ts for their layouts.
  */
 import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../core/ip.js';
-import type { KernelPair, KernelRoute, NotedHeartbeats, PathTables } from '../kernel-paths.js';
+import type { KernelRoute, PathTables, RecordedHeartbeats, VxlanSender } from '../kernel-paths.js';
 import {
   ANY_VNI,
-  HEARTBEATS,
-  PAIRS,
-  REFUSALS,
-  type Refusal,
-  ROUTES,
-  SENDERS,
-  SHORT_IDS,
-  TRAFFIC,
+  HEARTBEATS_MAP_LAYOUT,
+  KERNEL_DROP_REASONS,
+  type KernelDropReason,
+  PAIRS_MAP_LAYOUT,
+  ROUTES_MAP_LAYOUT,
+  SENDERS_MAP_LAYOUT,
+  SHORT_ID_COUNT,
+  TRAFFIC_MAP_LAYOUT,
   TUNNEL_KEY,
   TunnelFlag,
   vniSource,
@@ -43,22 +43,22 @@ export class KernelTables implements PathTables {
 
   setRoute(shortId: number, route: KernelRoute): void {
     const { remoteIp, localIp, vni, maxFrameBytes, clamps = false } = route;
-    const value = new Uint8Array(ROUTES.valueBytes);
+    const value = new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes);
     const view = viewOf(value);
     const family = isIpv6(remoteIp) ? TunnelFlag.ipv6 : TunnelFlag.noChecksum;
-    view.setUint32(ROUTES.key + TUNNEL_KEY.vni, vni, true);
-    value.set(tunnelAddress(remoteIp), ROUTES.key + TUNNEL_KEY.remote);
-    view.setUint8(ROUTES.key + TUNNEL_KEY.ttl, TTL);
-    value.set(tunnelAddress(localIp), ROUTES.key + TUNNEL_KEY.local);
-    view.setUint32(ROUTES.flags, family | TunnelFlag.dontFragment, true);
-    view.setUint32(ROUTES.maxFrame, maxFrameBytes, true);
-    view.setUint32(ROUTES.clamps, clamps ? 1 : 0, true);
+    view.setUint32(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.vni, vni, true);
+    value.set(tunnelAddress(remoteIp), ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.remote);
+    view.setUint8(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.ttl, TTL);
+    value.set(tunnelAddress(localIp), ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.local);
+    view.setUint32(ROUTES_MAP_LAYOUT.flags, family | TunnelFlag.dontFragment, true);
+    view.setUint32(ROUTES_MAP_LAYOUT.maxFrame, maxFrameBytes, true);
+    view.setUint32(ROUTES_MAP_LAYOUT.clamps, clamps ? 1 : 0, true);
     this.#maps.routes.set(numbers(shortId), value);
   }
 
   /** Deletes a peer's route, so that its frames are punted to the router. */
   deleteRoute(shortId: number): void {
-    this.#maps.routes.set(numbers(shortId), new Uint8Array(ROUTES.valueBytes));
+    this.#maps.routes.set(numbers(shortId), new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes));
   }
 
   route(shortId: number): KernelRoute | null {
@@ -70,9 +70,9 @@ export class KernelTables implements PathTables {
   routes(): Map<number, KernelRoute> {
     const found = new Map<number, KernelRoute>();
     const values = this.#maps.routes.values();
-    for (let shortId = 0; shortId < SHORT_IDS; shortId++) {
-      const at = shortId * ROUTES.valueBytes;
-      const route = routeOf(values.subarray(at, at + ROUTES.valueBytes));
+    for (let shortId = 0; shortId < SHORT_ID_COUNT; shortId++) {
+      const at = shortId * ROUTES_MAP_LAYOUT.valueBytes;
+      const route = routeOf(values.subarray(at, at + ROUTES_MAP_LAYOUT.valueBytes));
       if (route !== null) found.set(shortId, route);
     }
     return found;
@@ -82,32 +82,32 @@ export class KernelTables implements PathTables {
    * Accepts frames from an address and VNI. `shortId` must be the source encoded in the VNI, unless
    * that is ANY_VNI.
    */
-  allow(pair: KernelPair, shortId: number): void {
+  allow(pair: VxlanSender, shortId: number): void {
     const key = pairKey(pair);
     this.#maps.pairs.set(key, numbers(shortId));
     if (pair.vni !== ANY_VNI) this.#maps.senders.set(numbers(shortId), key);
   }
 
-  refuse(pair: KernelPair): void {
+  refuse(pair: VxlanSender): void {
     const key = pairKey(pair);
     const index = numbers(vniSource(pair.vni));
     const last = this.#maps.senders.get(index);
     if (last !== null && Buffer.compare(last, key) === 0) {
-      this.#maps.senders.set(index, new Uint8Array(SENDERS.valueBytes));
+      this.#maps.senders.set(index, new Uint8Array(SENDERS_MAP_LAYOUT.valueBytes));
     }
     this.#maps.pairs.delete(key);
   }
 
   /** Returns all allowed senders. */
-  pairs(): KernelPair[] {
+  pairs(): VxlanSender[] {
     return this.#maps.pairs.keys().map((key) => {
-      const vni = viewOf(key).getUint32(PAIRS.vni, true);
-      return { remoteIp: ipFromBytes(key.subarray(0, PAIRS.vni)), vni };
+      const vni = viewOf(key).getUint32(PAIRS_MAP_LAYOUT.vni, true);
+      return { remoteIp: ipFromBytes(key.subarray(0, PAIRS_MAP_LAYOUT.vni)), vni };
     });
   }
 
   expectHeartbeats(uid: bigint): void {
-    this.#maps.heartbeats.set(uidKey(uid), new Uint8Array(HEARTBEATS.valueBytes));
+    this.#maps.heartbeats.set(uidKey(uid), new Uint8Array(HEARTBEATS_MAP_LAYOUT.valueBytes));
   }
 
   ignoreHeartbeats(uid: bigint): void {
@@ -119,14 +119,16 @@ export class KernelTables implements PathTables {
     for (const key of this.#maps.heartbeats.keys()) this.#maps.heartbeats.delete(key);
   }
 
-  heartbeats(uid: bigint): NotedHeartbeats | null {
+  heartbeats(uid: bigint): RecordedHeartbeats | null {
     const value = this.#maps.heartbeats.get(uidKey(uid));
     const view = viewOf(value);
     if (value === null || view === null) return null;
     return {
       count: Number(view.getBigUint64(0, true)),
-      remoteIp: ipFromBytes(value.subarray(HEARTBEATS.remote, HEARTBEATS.rest)),
-      rest: value.subarray(HEARTBEATS.rest),
+      remoteIp: ipFromBytes(
+        value.subarray(HEARTBEATS_MAP_LAYOUT.remote, HEARTBEATS_MAP_LAYOUT.rest),
+      ),
+      rest: value.subarray(HEARTBEATS_MAP_LAYOUT.rest),
     };
   }
 
@@ -134,52 +136,52 @@ export class KernelTables implements PathTables {
     const view = viewOf(this.#maps.traffic.get(numbers(shortId)));
     const at = (offset: number): number => Number(view?.getBigUint64(offset, true) ?? 0n);
     return {
-      framesSent: at(TRAFFIC.sent),
-      bytesSent: at(TRAFFIC.sent + 8),
-      framesReceived: at(TRAFFIC.received),
-      bytesReceived: at(TRAFFIC.received + 8),
+      framesSent: at(TRAFFIC_MAP_LAYOUT.sent),
+      bytesSent: at(TRAFFIC_MAP_LAYOUT.sent + 8),
+      framesReceived: at(TRAFFIC_MAP_LAYOUT.received),
+      bytesReceived: at(TRAFFIC_MAP_LAYOUT.received + 8),
     };
   }
 
   resetTraffic(shortId: number): void {
-    this.#maps.traffic.set(numbers(shortId), new Uint8Array(TRAFFIC.valueBytes));
+    this.#maps.traffic.set(numbers(shortId), new Uint8Array(TRAFFIC_MAP_LAYOUT.valueBytes));
   }
 
-  refusals(): Record<Refusal, number> {
-    const counts = REFUSALS.map((reason, index) => {
+  refusals(): Record<KernelDropReason, number> {
+    const counts = KERNEL_DROP_REASONS.map((reason, index) => {
       const view = viewOf(this.#maps.refused.get(numbers(index)));
       return [reason, Number(view?.getBigUint64(0, true) ?? 0n)];
     });
-    return Object.fromEntries(counts) as Record<Refusal, number>;
+    return Object.fromEntries(counts) as Record<KernelDropReason, number>;
   }
 }
 
 function routeOf(value: Uint8Array): KernelRoute | null {
   const view = viewOf(value);
-  const flags = view.getUint32(ROUTES.flags, true);
+  const flags = view.getUint32(ROUTES_MAP_LAYOUT.flags, true);
   if (flags === 0) return null;
   const addressAt = (offset: number): Ip => {
     const bytes = value.slice(offset, offset + IPV6_BYTES);
     return ipFromBytes((flags & TunnelFlag.ipv6) === 0 ? bytes.subarray(0, 4).reverse() : bytes);
   };
   return {
-    remoteIp: addressAt(ROUTES.key + TUNNEL_KEY.remote),
-    localIp: addressAt(ROUTES.key + TUNNEL_KEY.local),
-    vni: view.getUint32(ROUTES.key + TUNNEL_KEY.vni, true),
-    maxFrameBytes: view.getUint32(ROUTES.maxFrame, true),
+    remoteIp: addressAt(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.remote),
+    localIp: addressAt(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.local),
+    vni: view.getUint32(ROUTES_MAP_LAYOUT.key + TUNNEL_KEY.vni, true),
+    maxFrameBytes: view.getUint32(ROUTES_MAP_LAYOUT.maxFrame, true),
   };
 }
 
 /** Encodes an address for `bpf_tunnel_key`, which stores IPv4 addresses in host byte order. */
 const tunnelAddress = (ip: Ip): Uint8Array => (isIpv6(ip) ? ipBytes(ip) : ipBytes(ip).reverse());
 
-function pairKey({ remoteIp, vni }: KernelPair): Uint8Array {
-  const key = new Uint8Array(PAIRS.keyBytes);
+function pairKey({ remoteIp, vni }: VxlanSender): Uint8Array {
+  const key = new Uint8Array(PAIRS_MAP_LAYOUT.keyBytes);
   const bytes = ipBytes(remoteIp);
   key.set(bytes, IPV6_BYTES - bytes.length);
   if (!isIpv6(remoteIp)) key.fill(0xff, 10, 12);
-  viewOf(key).setUint32(PAIRS.vni, vni, true);
-  viewOf(key).setUint32(PAIRS.mark, 1, true);
+  viewOf(key).setUint32(PAIRS_MAP_LAYOUT.vni, vni, true);
+  viewOf(key).setUint32(PAIRS_MAP_LAYOUT.mark, 1, true);
   return key;
 }
 
@@ -198,7 +200,7 @@ function viewOf(bytes: Uint8Array | null): DataView | null {
 
 /** Encodes a connection UID in big-endian order, as it appears in a heartbeat frame. */
 function uidKey(uid: bigint): Uint8Array {
-  const key = new Uint8Array(HEARTBEATS.keyBytes);
+  const key = new Uint8Array(HEARTBEATS_MAP_LAYOUT.keyBytes);
   new DataView(key.buffer).setBigUint64(0, uid);
   return key;
 }

@@ -1,8 +1,8 @@
 /** Access to the eBPF map of MAC addresses. See ../map-layout.ts for its layout. */
 import { BpfMap } from '../../../sys/bpf/bpf.js';
 import { writeU48 } from '../../packet/datagram-layout.js';
-import type { AddressTable } from '../kernel-macs.js';
-import { ADDRESSES } from '../map-layout.js';
+import type { KernelMacMap } from '../kernel-macs.js';
+import { ADDRESSES_MAP_LAYOUT } from '../map-layout.js';
 
 /**
  * Map capacity, equal to that of the data plane's MAC table. Frames for addresses that do not fit
@@ -11,13 +11,13 @@ import { ADDRESSES } from '../map-layout.js';
 const MAX_ADDRESSES = 65_536;
 export const ADDRESSES_SHAPE = {
   type: 'hash',
-  keyBytes: ADDRESSES.keyBytes,
-  valueBytes: ADDRESSES.valueBytes,
+  keyBytes: ADDRESSES_MAP_LAYOUT.keyBytes,
+  valueBytes: ADDRESSES_MAP_LAYOUT.valueBytes,
   maxEntries: MAX_ADDRESSES,
 } as const;
 
 /** Wraps the MAC address map. Any error other than a full map is unexpected and is thrown. */
-export class KernelAddressTable implements AddressTable {
+export class KernelAddressTable implements KernelMacMap {
   readonly #map: BpfMap;
 
   constructor(map: BpfMap) {
@@ -30,7 +30,7 @@ export class KernelAddressTable implements AddressTable {
   }
 
   setAddress(mac: number, shortId: number): boolean {
-    const value = new Uint8Array(ADDRESSES.valueBytes);
+    const value = new Uint8Array(ADDRESSES_MAP_LAYOUT.valueBytes);
     new DataView(value.buffer).setUint32(0, shortId, true);
     try {
       this.#map.set(keyOf(mac), value);
@@ -48,8 +48,8 @@ export class KernelAddressTable implements AddressTable {
   takeSeen(mac: number): boolean {
     const key = keyOf(mac);
     const value = this.#map.get(key);
-    if (value === null || value[ADDRESSES.seen] === 0) return false;
-    value[ADDRESSES.seen] = 0;
+    if (value === null || value[ADDRESSES_MAP_LAYOUT.seen] === 0) return false;
+    value[ADDRESSES_MAP_LAYOUT.seen] = 0;
     this.#map.set(key, value);
     return true;
   }
@@ -64,7 +64,7 @@ export class KernelAddressTable implements AddressTable {
 }
 
 function keyOf(mac: number): Uint8Array {
-  const key = new Uint8Array(ADDRESSES.keyBytes);
+  const key = new Uint8Array(ADDRESSES_MAP_LAYOUT.keyBytes);
   writeU48(key, 0, mac);
   return key;
 }

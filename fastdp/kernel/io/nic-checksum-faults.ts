@@ -5,9 +5,9 @@
 import { errorCode } from '../../../core/errors.js';
 import type { Logger } from '../../../core/log.js';
 import {
-  completesChecksums,
-  driverOf,
-  setCompletesChecksums,
+  getDriverName,
+  hasTxChecksumOffload,
+  setTxChecksumOffload,
 } from '../../../sys/ethernet/ethtool.js';
 import type { RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 
@@ -34,8 +34,8 @@ export function avoidFaultyChecksums(
   const driver = netlink.links().map(tryDriver).find(isFaulty);
   if (driver === undefined) return null;
   try {
-    if (!completesChecksums(name)) return null;
-    setCompletesChecksums(name, false);
+    if (!hasTxChecksumOffload(name)) return null;
+    setTxChecksumOffload(name, false);
   } catch (error) {
     const hint = `run "ethtool -K ${name} tx off" if TCP connections between hosts fail`;
     log.warn('failed to disable checksum offload', { device: name, code: errorCode(error), hint });
@@ -49,7 +49,7 @@ export function avoidFaultyChecksums(
 /** Returns an interface's driver name, or null if it has none or has been deleted. */
 function tryDriver({ name }: { readonly name: string }): string | null {
   try {
-    return driverOf(name);
+    return getDriverName(name);
   } catch {
     return null;
   }

@@ -12,7 +12,7 @@ import { Tap } from '../../../sys/ethernet/tap.js';
 import { Memory } from '../../../sys/memory.js';
 import { withNewNetns } from '../../../sys/netns.js';
 import { PollSet } from '../../../sys/poll.js';
-import { HANDED_UP_BYTES, makeVni } from '../map-layout.js';
+import { makeVni, PUNT_HEADER_BYTES } from '../map-layout.js';
 import { KernelDevice } from './kernel-device.js';
 import { KernelTables } from './kernel-tables.js';
 import { KernelAddressTable } from './mac-map.js';
@@ -80,7 +80,7 @@ function hasArrived(tap: Tap, frame: Uint8Array): boolean {
   const poll = new PollSet([tap.fd]);
   for (let i = 0; i < MAX_FRAMES && poll.wait(ARRIVE_MS) > 0; i++) {
     const bytes = tap.read(memory.address, memory.bytes.length);
-    const received = memory.bytes.subarray(HANDED_UP_BYTES, Math.max(bytes, HANDED_UP_BYTES));
+    const received = memory.bytes.subarray(PUNT_HEADER_BYTES, Math.max(bytes, PUNT_HEADER_BYTES));
     // Skip other frames, such as the kernel's MLD reports for the new interfaces.
     if (Buffer.compare(received, frame) === 0) return true;
   }

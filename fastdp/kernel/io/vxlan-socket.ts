@@ -3,10 +3,10 @@
  * kernel's VXLAN device, which owns the local port.
  * Source: ip(7), ipv6(7), socket(7).
  */
-import { type Family, familyOf, type Ip } from '../../../core/ip.js';
+import { type Family, type Ip, ipFamily } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
-import { wayTo } from '../../../core/socket-address.js';
-import { check, errno, errnoName, libc } from '../../../sys/libc.js';
+import { createUnderlayPath } from '../../../core/socket-address.js';
+import { checkSyscall, errno, errnoName, libc } from '../../../sys/libc.js';
 import { Memory } from '../../../sys/memory.js';
 import {
   AF_INET,
@@ -19,7 +19,7 @@ import {
 import { SendBatch } from '../../../sys/udp/send-batch.js';
 import { ANY_ADDRESS } from '../../../sys/udp/udp-pair.js';
 import { encodeHeartbeat } from '../heartbeat-frame.js';
-import type { KernelPair } from '../kernel-paths.js';
+import type { VxlanSender } from '../kernel-paths.js';
 
 const SO_NO_CHECK = 11;
 const IPPROTO_IP = 0;
@@ -52,7 +52,7 @@ export class VxlanSocket {
    * is null, the kernel chooses the source address.
    */
   sendHeartbeat(
-    { remoteIp, localIp, vni }: KernelPair & { readonly localIp: Ip | null },
+    { remoteIp, localIp, vni }: VxlanSender & { readonly localIp: Ip | null },
     uid: bigint,
     frameBytes: number,
   ): void {
@@ -60,9 +60,9 @@ export class VxlanSocket {
     const { length } = datagram;
     const memory = new Memory(length);
     memory.bytes.set(datagram);
-    const batch = this.#sockets.get(familyOf(remoteIp))?.batch;
+    const batch = this.#sockets.get(ipFamily(remoteIp))?.batch;
     const remote = { ip: remoteIp, port: this.#port };
-    const way = wayTo(remote, localIp ?? ANY_ADDRESS[familyOf(remoteIp)]);
+    const way = createUnderlayPath(remote, localIp ?? ANY_ADDRESS[ipFamily(remoteIp)]);
     batch?.add(memory.address, length, length, way, 0);
     batch?.flush((_, errorNumber) => {
       const fields = { frameBytes, code: errnoName(errorNumber) };
@@ -79,7 +79,7 @@ export class VxlanSocket {
 function openSocket(family: Family): number | null {
   const fd = libc.socket(family === 4 ? AF_INET : AF_INET6, SOCK_DGRAM | SOCK_CLOEXEC, 0);
   if (fd < 0 && family === 6 && errnoName(errno()) === 'EAFNOSUPPORT') return null;
-  check(fd, 'socket', 'UDP');
+  checkSyscall(fd, 'socket', 'UDP');
   if (family === 6) setIntOption(fd, IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_PROBE);
   else {
     // Like the kernel's VXLAN device, omit the UDP checksum over IPv4. IPv6 requires it.

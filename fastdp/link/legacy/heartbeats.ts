@@ -7,16 +7,16 @@
  * MTU probes check the outbound direction. The inbound direction can be checked only through the
  * peer's heartbeats, which come every ten seconds.
  */
-import { earliest, type Timeout } from '../../../core/clock.js';
-import type { SocketAddress, Way } from '../../../core/socket-address.js';
+import { earliestTimeout, type Timeout } from '../../../core/clock.js';
+import type { SocketAddress, UnderlayPath } from '../../../core/socket-address.js';
 import {
-  type Contact,
-  type ContactAction,
-  ContactFrame,
-  type ContactOptions,
   ControlTag,
-  explainSilence,
-  WATCH_MS,
+  describeUdpFailure,
+  type ReachabilityAction,
+  ReachabilityFrame,
+  type ReachabilityMonitor,
+  type ReachabilityOptions,
+  SILENCE_CHECK_MS,
 } from '../contact-interface.js';
 
 const FAST_HEARTBEAT_MS = 500;
@@ -33,9 +33,9 @@ const SILENT_MS = 2.5 * SLOW_HEARTBEAT_MS;
 /** Timeout for a probe acknowledgement, which allows for a busy control connection. */
 const PROBE_TIMEOUT_MS = 1_000;
 
-export class OriginalHeartbeats implements Contact {
-  readonly #options: ContactOptions;
-  #way: Way | null;
+export class LegacyHeartbeats implements ReachabilityMonitor {
+  readonly #options: ReachabilityOptions;
+  #way: UnderlayPath | null;
   /** Whether the peer has been heard from within SILENT_MS. */
   #hearsPeer = false;
   /** Whether the peer has acknowledged our heartbeats or probes. */
@@ -50,15 +50,15 @@ export class OriginalHeartbeats implements Contact {
   #framesSent = 0;
   #received = 0;
   /** Pending actions. BOUNDED, because the caller drains them after every input. */
-  readonly #actions: ContactAction[] = [];
+  readonly #actions: ReachabilityAction[] = [];
 
-  constructor(options: ContactOptions) {
+  constructor(options: ReachabilityOptions) {
     const { remote, source } = options;
     this.#options = options;
     this.#way = remote.port === 0 ? null : { remote, source };
   }
 
-  get way(): Way | null {
+  get way(): UnderlayPath | null {
     return this.#way;
   }
 
@@ -67,7 +67,7 @@ export class OriginalHeartbeats implements Contact {
   }
 
   get fault(): string {
-    return explainSilence(this.#options.remote, this.#way, this.#hearsPeer, this.#peerHears);
+    return describeUdpFailure(this.#options.remote, this.#way, this.#hearsPeer, this.#peerHears);
   }
 
   start(nowMs: number): void {
@@ -75,7 +75,7 @@ export class OriginalHeartbeats implements Contact {
   }
 
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void {
-    if (frameBytes !== ContactFrame.heartbeat) return;
+    if (frameBytes !== ReachabilityFrame.heartbeat) return;
     const isFirst = this.#way === null;
     if (this.#way?.remote.equals(from) !== true) {
       this.#way = { remote: from, source: this.#options.source };
@@ -114,8 +114,8 @@ export class OriginalHeartbeats implements Contact {
   nextTimeout(): Timeout | null {
     const silentAtMs = this.#hearsPeer ? this.#lastHeardMs + SILENT_MS : null;
     let next = timeoutAt(this.#heartbeatAtMs, 'heartbeat');
-    next = earliest(next, timeoutAt(this.#probeAtMs, 'path-probe'));
-    return earliest(next, timeoutAt(silentAtMs, 'heartbeat-overdue'));
+    next = earliestTimeout(next, timeoutAt(this.#probeAtMs, 'path-probe'));
+    return earliestTimeout(next, timeoutAt(silentAtMs, 'heartbeat-overdue'));
   }
 
   handleTimeout(nowMs: number): void {
@@ -124,7 +124,7 @@ export class OriginalHeartbeats implements Contact {
     if (this.#hearsPeer && nowMs >= this.#lastHeardMs + SILENT_MS) this.#hearsPeer = false;
   }
 
-  pollAction(): ContactAction | null {
+  pollAction(): ReachabilityAction | null {
     return this.#actions.shift() ?? null;
   }
 
@@ -139,13 +139,13 @@ export class OriginalHeartbeats implements Contact {
   #sendProbe(nowMs: number): void {
     this.#firstProbeMs ??= nowMs;
     if (nowMs >= this.#firstProbeMs + PROBE_TIMEOUT_MS) this.#peerHears = false;
-    this.#probeAtMs = nowMs + (this.#peerHears ? WATCH_MS : FAST_HEARTBEAT_MS);
+    this.#probeAtMs = nowMs + (this.#peerHears ? SILENCE_CHECK_MS : FAST_HEARTBEAT_MS);
     this.#actions.push({ type: 'test-way' });
   }
 
   #sendHeartbeat(nowMs: number): void {
-    const way = this.#way as Way;
-    this.#actions.push({ type: 'send-contact', frameBytes: ContactFrame.heartbeat, way });
+    const way = this.#way as UnderlayPath;
+    this.#actions.push({ type: 'send-contact', frameBytes: ReachabilityFrame.heartbeat, way });
     const quickMs = FIRST_WAITS_MS[this.#heartbeatsSent] ?? FAST_HEARTBEAT_MS;
     this.#heartbeatsSent += 1;
     this.#heartbeatAtMs = nowMs + (this.#peerHears ? SLOW_HEARTBEAT_MS : quickMs);

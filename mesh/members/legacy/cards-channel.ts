@@ -9,14 +9,18 @@
  * The marks prove the cards, whoever passes them on. Rosters have the password, and never go here.
  */
 import type { PeerName } from '../../../core/peer-name.js';
-import type { AnyChannel, GossipData, LinkSender } from '../../gossip-channel.js';
+import type {
+  GossipData,
+  PartialGossipChannel,
+  TopologyGossipSender,
+} from '../../gossip-channel.js';
 import type { Members } from '../members.js';
 import { decodeMessage, encodeMessage, MAX_HOSTS } from '../messages.js';
 
-export class CardsChannel implements AnyChannel {
+export class CardsChannel implements PartialGossipChannel {
   readonly name = 'cards';
   /** Set by the owner of this channel. */
-  sender: LinkSender | null = null;
+  sender: TopologyGossipSender | null = null;
   readonly #members: Members;
   readonly #state: GossipData = {
     encode: () => this.#encode(),

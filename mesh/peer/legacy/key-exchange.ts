@@ -33,23 +33,23 @@ import {
   FrameCodec,
   GobCodec,
   type MessageCodec,
-  type SessionSeals,
+  type SessionCiphers,
   takeGobMessage,
 } from '../framing.js';
 import type { InputBuffer } from '../input-buffer.js';
 import {
   checkBothEncrypt,
-  type Exchange,
-  type ExchangeModules,
   FLAG_ENCRYPTED,
   FLAG_PLAIN,
   type HandshakeOptions,
   type HandshakeResult,
+  type KeyExchange,
+  type KeyExchangeDeps,
+  localFeatures,
   MAX_FEATURES_BYTES,
-  ownFeatures,
-  parseFlag,
+  parseEncryptionFlag,
 } from '../key-exchange.js';
-import { MessageSeal } from './session-crypto.js';
+import { LegacyMessageCipher } from './session-crypto.js';
 
 /**
  * Size limit for an encrypted message from an unauthenticated peer. Secretbox is not
@@ -67,7 +67,7 @@ const MAX_DEFINITIONS = 8;
  */
 const REFUSAL_BYTES = 48;
 
-export interface OriginalOptions extends HandshakeOptions {
+export interface LegacyKeyExchangeOptions extends HandshakeOptions {
   readonly connectionId: bigint;
   readonly version: 1 | 2;
   /** The password's text as bytes, or null if there is no password. */
@@ -76,9 +76,9 @@ export interface OriginalOptions extends HandshakeOptions {
   readonly waitsForProof: boolean;
 }
 
-export class OriginalExchange implements Exchange {
-  readonly #options: OriginalOptions;
-  readonly #modules: ExchangeModules;
+export class LegacyKeyExchange implements KeyExchange {
+  readonly #options: LegacyKeyExchangeOptions;
+  readonly #deps: KeyExchangeDeps;
   readonly #encoder = new GobEncoder();
   readonly #decoder = new GobMessageDecoder();
   #keyPair: KeyPair | null = null;
@@ -94,11 +94,11 @@ export class OriginalExchange implements Exchange {
   #definitions = 0;
   #isDone = false;
 
-  constructor(options: OriginalOptions, modules: ExchangeModules) {
+  constructor(options: LegacyKeyExchangeOptions, deps: KeyExchangeDeps) {
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
     if (options.password !== null) {
-      this.#keyPair = keyPairFromPrivate(modules.random.bytes(KEY_BYTES));
+      this.#keyPair = keyPairFromPrivate(deps.random.bytes(KEY_BYTES));
     }
   }
 
@@ -110,7 +110,7 @@ export class OriginalExchange implements Exchange {
     if (this.#options.version === 1) this.#sendGobFeatures();
     else {
       const publicKey = this.#keyPair?.publicKey;
-      this.#modules.write(
+      this.#deps.write(
         publicKey === undefined
           ? Uint8Array.of(FLAG_PLAIN)
           : concatBytes(Uint8Array.of(FLAG_ENCRYPTED), publicKey),
@@ -134,7 +134,7 @@ export class OriginalExchange implements Exchange {
   #readFlag(input: InputBuffer): FrameCodec | null {
     const [flag] = input.peek(1);
     if (flag === undefined) return null;
-    checkBothEncrypt(this.#keyPair !== null, parseFlag(flag));
+    checkBothEncrypt(this.#keyPair !== null, parseEncryptionFlag(flag));
     if (this.#keyPair === null) {
       input.take(1);
       const frames = new FrameCodec(null, MAX_FEATURES_BYTES);
@@ -153,13 +153,13 @@ export class OriginalExchange implements Exchange {
 
   #features(): FeatureMap {
     const { connectionId, identity } = this.#options;
-    return ownFeatures({ ...this.#options, identity: this.#mirrored ?? identity }, connectionId);
+    return localFeatures({ ...this.#options, identity: this.#mirrored ?? identity }, connectionId);
   }
 
   #sendFeatures(frames: FrameCodec): void {
-    if (this.#options.isTrial === true && this.#mirrored === null) return;
+    if (this.#options.isProbe === true && this.#mirrored === null) return;
     this.#featuresSent = true;
-    this.#modules.write(frames.encode(encodeFeatures(this.#features())));
+    this.#deps.write(frames.encode(encodeFeatures(this.#features())));
   }
 
   #readFeatures(input: InputBuffer, frames: FrameCodec): HandshakeResult | null {
@@ -168,7 +168,7 @@ export class OriginalExchange implements Exchange {
       if (message === null) return null;
       const features = decodeFeatures(message);
       const parsed = parseFeatures(features);
-      if (this.#options.isTrial === true) this.#mirrored = parsed;
+      if (this.#options.isProbe === true) this.#mirrored = parsed;
       if (!this.#featuresSent) this.#sendFeatures(frames);
       frames.allowLargeFrames();
       return this.#finish(features, parsed, frames);
@@ -176,17 +176,17 @@ export class OriginalExchange implements Exchange {
       // Weave Net 2 only reports a wrong password after receiving a message that it cannot decrypt.
       // Send the same reply for every error, so as not to reveal whether the peer's message was
       // decrypted.
-      const { random, write } = this.#modules;
+      const { random, write } = this.#deps;
       if (this.awaitsProof) write(frames.frame(random.bytes(REFUSAL_BYTES)));
       throw error;
     }
   }
 
   #sendGobFeatures(): void {
-    if (this.#options.isTrial === true) return;
+    if (this.#options.isProbe === true) return;
     const features = reduceToProtocol1(this.#features());
     if (this.#keyPair !== null) features.set(PUBLIC_KEY_FEATURE, toHex(this.#keyPair.publicKey));
-    this.#modules.write(this.#encoder.encode(featureMapSchema, features).finish());
+    this.#deps.write(this.#encoder.encode(featureMapSchema, features).finish());
   }
 
   #readGobFeatures(input: InputBuffer): HandshakeResult | null {
@@ -218,13 +218,16 @@ export class OriginalExchange implements Exchange {
    * @throws {DecodeError} With code `public-key-invalid` if the key has the wrong length or low
    *   order.
    */
-  #agreeOnKey(theirPublicKey: Uint8Array): SessionSeals {
+  #agreeOnKey(theirPublicKey: Uint8Array): SessionCiphers {
     const keyPair = this.#keyPair as KeyPair;
     const key = deriveSessionKey(keyPair, theirPublicKey, this.#options.password as Uint8Array);
     wipe(keyPair.privateKey);
     this.#sessionKey = key;
     const { outbound } = this.#options;
-    return { sealer: new MessageSeal(key, outbound), opener: new MessageSeal(key, !outbound) };
+    return {
+      sealer: new LegacyMessageCipher(key, outbound),
+      opener: new LegacyMessageCipher(key, !outbound),
+    };
   }
 
   #finish(features: FeatureMap, parsed: ParsedFeatures, codec: MessageCodec): HandshakeResult {

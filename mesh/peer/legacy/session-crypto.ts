@@ -16,7 +16,7 @@ const TCP_BIT = 0x40;
 const SEQUENCE_OFFSET = 16;
 
 /** Seals or opens the messages of one direction. */
-export class MessageSeal {
+export class LegacyMessageCipher {
   readonly #key: Uint8Array;
   /** The nonce buffer, which is reused for every message. */
   readonly #nonce = new Uint8Array(NONCE_BYTES);

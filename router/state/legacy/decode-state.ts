@@ -8,11 +8,11 @@ import { DecodeError } from '../../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { RingState } from '../../../ipam/interfaces.js';
 import {
-  decodeHolders,
+  decodeLegacyAllocations,
+  decodeLegacyTargets,
   decodePeerName,
   decodeStoredRing,
-  decodeTargets,
-  type OriginalHolder,
+  type LegacyAllocation,
 } from '../../../ipam/legacy/persisted-state.js';
 import { readBoltBucket } from './bolt.js';
 
@@ -20,11 +20,11 @@ const BUCKET = 'top';
 /** The supported major version. All minor versions are compatible. */
 const VERSION = 1;
 
-export interface OriginalState {
+export interface LegacyRouterState {
   readonly peer: PeerName;
   /** The IPAM ring, or null if IPAM was disabled. */
   readonly ring: RingState | null;
-  readonly owned: readonly OriginalHolder[];
+  readonly owned: readonly LegacyAllocation[];
   /** The connection targets. */
   readonly targets: readonly string[];
 }
@@ -33,7 +33,7 @@ export interface OriginalState {
  * Decodes a whole database file. Returns null if no router has stored its state in it.
  * @throws {DecodeError} `bolt-damaged`, `migration-version`, `migration-mixed` or a gob error code.
  */
-export function readOriginalState(file: Uint8Array): OriginalState | null {
+export function readLegacyRouterState(file: Uint8Array): LegacyRouterState | null {
   const values = readBoltBucket(file, BUCKET);
   const major = values.get('version')?.[0];
   if (major === undefined) return null;
@@ -57,7 +57,7 @@ export function readOriginalState(file: Uint8Array): OriginalState | null {
   return {
     peer,
     ring,
-    owned: decode('ownedAddresses', decodeHolders) ?? [],
-    targets: decode('directPeers', decodeTargets) ?? [],
+    owned: decode('ownedAddresses', decodeLegacyAllocations) ?? [],
+    targets: decode('directPeers', decodeLegacyTargets) ?? [],
   };
 }

@@ -9,24 +9,24 @@
  */
 
 import { closeSync, existsSync, fstatSync, openSync, readFileSync } from 'node:fs';
-import { ORIGINAL_DATABASES } from '../../../api/host-resources.js';
+import { LEGACY_DATABASE_FILES } from '../../../api/host-resources.js';
 import { errorCode, errorText, WeaveError } from '../../../core/errors.js';
 import { type Cidr, formatCidr } from '../../../core/ip.js';
 import { toIpv4Cidr } from '../../../core/ipv4.js';
 import type { Logger } from '../../../core/log.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import type { Random } from '../../../core/random.js';
-import { toSnapshot } from '../../../ipam/legacy/persisted-state.js';
-import { formatRange, rangeOf } from '../../../ipam/space/range.js';
+import { legacyStateToSnapshot } from '../../../ipam/legacy/persisted-state.js';
+import { cidrToRange, formatRange } from '../../../ipam/space/range.js';
 import { tryLock } from '../../../sys/file-lock.js';
 import { IpamFileStore } from '../../../workloads/index.js';
 import type { StateStore } from '../state-store.js';
-import { type OriginalState, readOriginalState } from './decode-state.js';
+import { type LegacyRouterState, readLegacyRouterState } from './decode-state.js';
 
 /** The maximum database size. Real databases are a few hundred kilobytes. */
 const MAX_FILE_BYTES = 256 * 2 ** 20;
 
-export interface ImportOptions {
+export interface LegacyImportOptions {
   readonly dbPrefix: string;
   /** The value of `--name`. A database that belongs to another peer is not imported. */
   readonly name: PeerName | null;
@@ -38,14 +38,14 @@ export interface ImportOptions {
  * Imports the database, unless there is none or this router already has stored state.
  * @throws {WeaveError} `migration-damaged`, `migration-in-use` or `state-unwritable`.
  */
-export async function importOriginal(
-  options: ImportOptions,
+export async function importLegacyDatabase(
+  options: LegacyImportOptions,
   deps: { readonly store: StateStore; readonly random: Random; readonly log: Logger },
 ): Promise<void> {
   const { store, random, log } = deps;
   const { dbPrefix, name, universe } = options;
   if (existsSync(store.path)) return;
-  const path = ORIGINAL_DATABASES.map((suffix) => dbPrefix + suffix).find((file) =>
+  const path = LEGACY_DATABASE_FILES.map((suffix) => dbPrefix + suffix).find((file) =>
     existsSync(file),
   );
   const state = path === undefined ? null : readState(path);
@@ -60,7 +60,12 @@ export async function importOriginal(
   // Unless peers are configured, this start uses the imported targets. The empty `exposures`
   // list means that the host gets no overlay address automatically, even after a reboot. Addresses
   // on an existing bridge are adopted (host/routes/exposures.ts).
-  store.update({ peerName: peer, targets: [...state.targets], givenTargets: [], exposures: [] });
+  store.update({
+    peerName: peer,
+    targets: [...state.targets],
+    configuredTargets: [],
+    exposures: [],
+  });
   await store.flush();
   if (store.fault !== null) {
     throw new WeaveError('state-unwritable', `cannot import ${path}: ${store.fault}`);
@@ -71,12 +76,12 @@ export async function importOriginal(
 
 /** Imports the ring and the allocations, and returns the number of imported addresses. */
 async function importAddresses(
-  { peer, ring, owned }: OriginalState,
-  { dbPrefix, universe }: Pick<ImportOptions, 'dbPrefix' | 'universe'>,
+  { peer, ring, owned }: LegacyRouterState,
+  { dbPrefix, universe }: Pick<LegacyImportOptions, 'dbPrefix' | 'universe'>,
   { random, log }: { readonly random: Random; readonly log: Logger },
 ): Promise<number> {
   if (ring === null || universe === null) return 0;
-  const range = rangeOf(toIpv4Cidr(universe));
+  const range = cidrToRange(toIpv4Cidr(universe));
   if (ring.start !== range.start || ring.end !== range.end) {
     log.warn('not importing Weave Net 2 addresses because the allocation range differs', {
       stored: formatRange({ start: ring.start, end: ring.end }),
@@ -84,7 +89,7 @@ async function importAddresses(
     });
     return 0;
   }
-  const snapshot = toSnapshot(peer, ring, owned, random.uint64() || 1n);
+  const snapshot = legacyStateToSnapshot(peer, ring, owned, random.uint64() || 1n);
   if (snapshot === null) return 0;
   const change = { head: null, holders: new Map(), snapshot: () => snapshot };
   const store = new IpamFileStore({ dbPrefix }, { log });
@@ -93,7 +98,7 @@ async function importAddresses(
   return owned.reduce((sum, { cidrs }) => sum + cidrs.length, 0);
 }
 
-function readState(path: string): OriginalState | null {
+function readState(path: string): LegacyRouterState | null {
   const file = openSync(path, 'r');
   try {
     // A running Weave Net 2 router holds this lock and may change the file at any time.
@@ -102,7 +107,7 @@ function readState(path: string): OriginalState | null {
       throw new WeaveError('migration-in-use', text);
     }
     if (fstatSync(file).size > MAX_FILE_BYTES) throw new Error('the file is too large');
-    return readOriginalState(readFileSync(file));
+    return readLegacyRouterState(readFileSync(file));
   } catch (error) {
     if (errorCode(error) === 'migration-in-use') throw error;
     throw new WeaveError(

@@ -10,7 +10,7 @@ import type { TestContext } from 'node:test';
 import { e2e } from '../../support/e2e.js';
 import { addressOf, type ChainedPlugin, CniChain } from '../../support/lab/cni.js';
 import type { Host } from '../../support/lab/host.js';
-import { ownedOn } from '../../support/lab/ipam.js';
+import { getAddressOwners } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { AGENT, agentIn } from '../../support/lab/workload.js';
 
@@ -74,7 +74,7 @@ e2e('portmap forwards a host port to a pod', ['iptables', 'nft'], async (lab, t)
   assert.match(await listRuleset(h1), new RegExp(`${address}:${POD_PORT}`));
   await chain.del(pod, PORTS);
   assert.doesNotMatch(await listRuleset(h1), new RegExp(`${address}:${POD_PORT}`));
-  assert.ok(!(await ownedOn(h1)).has(address));
+  assert.ok(!(await getAddressOwners(h1)).has(address));
 });
 
 e2e("the bandwidth plugin limits a pod's ingress and egress rates", ['tc'], async (lab, t) => {
@@ -146,7 +146,7 @@ e2e(
     assert.deepEqual([first, second], ['10.77.0.20', '10.77.0.21']);
     await stream(h1, one.netns, two.netns, first, POD_PORT);
     await stream(h1, one.netns, h2.netns, h1.address, HOST_PORT);
-    assert.deepEqual([...(await ownedOn(h1)).keys()], ['10.77.0.1'], 'the bridge, no pod');
+    assert.deepEqual([...(await getAddressOwners(h1)).keys()], ['10.77.0.1'], 'the bridge, no pod');
     await chain.del(one, PORTS);
     // host-local does not reuse an address until it wraps around its range.
     assert.equal(addressOf(await chain.add(one)), '10.77.0.22');

@@ -17,11 +17,11 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
-import { listSpooled } from '../../../api/io/cni-spool.js';
+import { listSpooledRequests } from '../../../api/io/cni-spool.js';
 import { e2e, e2eOnEitherPath, startMesh } from '../../support/e2e.js';
 import { addressOf, CniRuntime, type Pod, WEAVE_NET } from '../../support/lab/cni.js';
 import type { Host } from '../../support/lab/host.js';
-import { ownedOn } from '../../support/lab/ipam.js';
+import { getAddressOwners } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { waitFor } from '../../support/wait.js';
@@ -34,7 +34,7 @@ const DEADLINE_MS = 60_000;
 const IPV6 = 'fd3b:e881:6955::';
 
 const allocatedAddresses = async (host: Host): Promise<string[]> =>
-  [...(await ownedOn(host)).keys()].sort();
+  [...(await getAddressOwners(host)).keys()].sort();
 
 async function inPod(host: Host, pod: Pod, ...argv: string[]): Promise<string> {
   const result = await host.lab.exec(pod.netns, argv);
@@ -200,9 +200,9 @@ e2e(
     assert.equal((await runtime.call('ADD', p2)).result?.code, 11);
     assert.equal((await runtime.call('STATUS', null)).result?.code, 50);
     const folder = join(h1.folder, 'cni');
-    assert.equal(listSpooled(folder).length, 2);
+    assert.equal(listSpooledRequests(folder).length, 2);
     await h1.startRouter({ args: ARGS });
-    assert.equal(listSpooled(folder).length, 0);
+    assert.equal(listSpooledRequests(folder).length, 0);
     assert.doesNotMatch(await inPod(h1, p2, 'ip', 'link'), /eth0/);
     const gateway = kept.ips?.[0]?.gateway as string;
     assert.deepEqual(await allocatedAddresses(h1), [addressOf(kept), gateway].sort());

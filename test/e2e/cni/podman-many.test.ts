@@ -11,7 +11,7 @@ import { existsSync } from 'node:fs';
 import { e2e } from '../../support/e2e.js';
 import { CniRuntime } from '../../support/lab/cni.js';
 import type { Host } from '../../support/lab/host.js';
-import { ownedOn } from '../../support/lab/ipam.js';
+import { getAddressOwners } from '../../support/lab/ipam.js';
 import { PodmanHost, requirePodman } from '../../support/lab/podman.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { runSync } from '../../support/shell.js';
@@ -31,7 +31,7 @@ const names = (prefix: string, count: number): string[] =>
 /** Returns the allocated container addresses, keyed by container ID. */
 async function allocatedAddresses(host: Host): Promise<Map<string, string>> {
   const held = new Map<string, string>();
-  for (const [address, by] of await ownedOn(host)) {
+  for (const [address, by] of await getAddressOwners(host)) {
     const id = /cni:weave:(\w+):eth0/.exec(by)?.[1];
     if (id !== undefined) held.set(id, address);
   }

@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { e2e, startMesh, waitFullMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
-import { ownedOn } from '../../support/lab/ipam.js';
+import { getAddressOwners } from '../../support/lab/ipam.js';
 import { PodmanHost, requirePodman } from '../../support/lab/podman.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
@@ -25,7 +25,7 @@ const portsOf = async (host: Host): Promise<number> => {
 
 /** Returns the host's allocated container addresses, excluding the bridge's address. */
 async function allocatedAddresses(host: Host): Promise<string[]> {
-  const owned = [...(await ownedOn(host)).entries()];
+  const owned = [...(await getAddressOwners(host)).entries()];
   return owned.flatMap(([address, by]) => (by.includes(' cni:') ? [address] : [])).sort();
 }
 

@@ -13,12 +13,12 @@ import { ApiCounters } from '../../../router/http/counters.js';
 import { ApiServer } from '../../../router/http/server.js';
 import { Browser, requireBrowser, type View } from '../../support/browser/browser.js';
 import {
-  type Faults,
-  madeUpNetwork,
-  madeUpPast,
   nicknameOf,
-} from '../../support/browser/made-up-network.js';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+  type SimulatedFaults,
+  syntheticHistory,
+  syntheticReport,
+} from '../../support/browser/synthetic-network.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { FakeRouter } from '../../support/fakes/router.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -33,7 +33,7 @@ async function takeScreenshots(
   browser: Browser,
   control: FakeRouter,
   count: number,
-  faults: Faults,
+  faults: SimulatedFaults,
 ): Promise<void> {
   const views: readonly (readonly [string, number, View])[] = [
     ['three-hosts', 3, { ...WIDE, height: 720 }],
@@ -42,7 +42,7 @@ async function takeScreenshots(
   ];
   for (const [name, , view] of views.filter((one) => one[1] === count)) {
     await browser.view(view);
-    control.reporter.base = madeUpNetwork(count, faults, 3);
+    control.reporter.base = syntheticReport(count, faults, 3);
     await browser.waitFor('traffic', TRAFFIC);
     mkdirSync(screenshotDir, { recursive: true });
     await browser.screenshot(join(resolve(screenshotDir), `${name}.webp`));
@@ -61,7 +61,7 @@ e2e(
     const { hosts } = switchedHosts(lab, 3);
     const args = ['--sample-flows', '--ipalloc-range', '10.32.0.0/16'];
     await startMesh(hosts, { password: PASSWORD, args });
-    const [w1, w2] = await attachOneEach(hosts);
+    const [w1, w2] = await attachWorkloadPerHost(hosts);
     const [h1, h2, h3] = hosts as [Host, Host, Host];
     const address = (await h1.weaveOk('expose')).trim();
     const browser = await Browser.open(t, program, h1.netns, 'http://127.0.0.1:6782/');
@@ -101,7 +101,7 @@ e2e(
       'password',
       `/host1 received the new network password/.test(${textOf('events')})`,
     );
-    assert.deepEqual(browser.health, [], 'no error, and nothing that the policy refuses');
+    assert.deepEqual(browser.errors, [], 'no error, and nothing that the policy refuses');
   },
 );
 
@@ -110,11 +110,11 @@ async function openSyntheticNetwork(
   t: TestContext,
   program: string,
   count: number,
-  faults: Faults = {},
+  faults: SimulatedFaults = {},
 ) {
   const control = new FakeRouter();
-  control.reporter.base = madeUpNetwork(count, faults);
-  Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
+  control.reporter.base = syntheticReport(count, faults);
+  Object.assign(control.recorder, syntheticHistory(count, faults, Date.now() / 1000));
   const server = new ApiServer(
     {
       http: null,
@@ -122,7 +122,12 @@ async function openSyntheticNetwork(
       socketPath: null,
       status: { kind: 'tcp', host: '127.0.0.1', port: 0 },
     },
-    { routes: control.routes(), counters: new ApiCounters(), callerOf: null, log: silentLogger },
+    {
+      routes: control.routes(),
+      counters: new ApiCounters(),
+      lookUpClientUid: null,
+      log: silentLogger,
+    },
   );
   await server.start();
   t.after(() => server.close());
@@ -177,8 +182,8 @@ test('the dashboard is legible with 1 to 300 hosts, on phone and desktop, in lig
   await browser.waitFor('the page', `/second/.test(${summary})`);
   for (const count of [1, 3, 12, 30, 80, 300]) {
     const faults = count < 30 ? {} : { stopped: 17, lossy: 6, slow: 24, oneWay: [7, 23] as const };
-    control.reporter.base = madeUpNetwork(count, faults);
-    Object.assign(control.recorder, madeUpPast(count, faults, Date.now() / 1000));
+    control.reporter.base = syntheticReport(count, faults);
+    Object.assign(control.recorder, syntheticHistory(count, faults, Date.now() / 1000));
     // Reload, because the dashboard fetches history only once a minute.
     await browser.evaluate('window.isOld = true; location.reload()');
     await browser.waitFor('the new page', '!window.isOld');
@@ -202,7 +207,7 @@ test('the dashboard is legible with 1 to 300 hosts, on phone and desktop, in lig
     assert.match(await browser.evaluate(invitation), /weave join-token/);
     assert.equal(await browser.evaluate(summary), 'Ready for a second host');
   }
-  assert.deepEqual(browser.health, []);
+  assert.deepEqual(browser.errors, []);
 });
 
 test('the dashboard lists failing hosts first among 300, and supports search and keyboard navigation', async (t) => {
@@ -244,7 +249,7 @@ test('the dashboard lists failing hosts first among 300, and supports search and
   }); document.querySelector('#pair button').focus()`);
   await browser.press('Enter');
   await browser.waitFor('a copy', '/^weave trace \\S+ \\S+\\s*$/.test(window.copied)');
-  assert.deepEqual(browser.health, []);
+  assert.deepEqual(browser.errors, []);
 });
 
 /**

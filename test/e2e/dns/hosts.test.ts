@@ -77,7 +77,7 @@ e2e('two hosts resolve each other by name, including after a reboot', [], async 
   await h2.waitEstablished(h1);
   assert.deepEqual((await h2.report()).WeaveNet?.OwnAddress, {
     Address: null,
-    IsComing: false,
+    IsPending: false,
     Fault: null,
   });
   await h1.api('POST', '/stop');

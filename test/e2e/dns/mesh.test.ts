@@ -8,7 +8,7 @@
  * @tools dig
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -160,7 +160,7 @@ e2e('a router with --no-dns relays the DNS records of other peers', TOOLS, async
   await h3.startRouter({ args: NO_UPSTREAM, peers: [h2.address] });
   await h1.waitEstablished(h2);
   await h2.waitEstablished(h3);
-  await attachOneEach([h1, h3]);
+  await attachWorkloadPerHost([h1, h3]);
   await h1.weaveOk('dns-add', '10.1.0.1', 'fd00::1', '-h', 'far.weave.local');
   await waitForAddresses(lab, h3, 'far.weave.local', ['10.1.0.1'], 5_000);
   await waitFor('IPv6 address', 5_000, async () => {

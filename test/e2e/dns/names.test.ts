@@ -9,7 +9,7 @@
  * @tools busybox dig
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -27,7 +27,7 @@ const serverOf = (host: Host): string => `10.40.0.10${host.label.slice(1)}`;
 async function start(lab: Lab): Promise<{ hosts: [Host, Host]; c1: Workload; c2: Workload }> {
   const { hosts } = switchedHosts(lab, 2);
   await startMesh(hosts, { args: ['--resolv-conf='] });
-  const workloads = await attachOneEach(hosts);
+  const workloads = await attachWorkloadPerHost(hosts);
   const [c1, c2] = workloads as [Workload, Workload];
   for (const host of hosts) {
     await host.weaveOk('expose', `${serverOf(host)}/16`, '-h', `${host.label}.weave.local`);

@@ -11,7 +11,7 @@ import type { TestContext } from 'node:test';
 import { e2e } from '../../support/e2e.js';
 import { DockerHost, type DockerOptions, IMAGE } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
-import { ownedOn } from '../../support/lab/ipam.js';
+import { getAddressOwners } from '../../support/lab/ipam.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
@@ -76,7 +76,7 @@ pluginTest(
     await docker.run('c2', '--net=weave', '--net-alias=shop', '--hostname=web');
     const [first, second] = [await docker.addressOf('c1'), await docker.addressOf('c2')];
     assert.deepEqual([first, second], ['10.36.0.1', '10.36.0.2']);
-    assert.deepEqual([...(await ownedOn(host)).keys()], [first, second]);
+    assert.deepEqual([...(await getAddressOwners(host)).keys()], [first, second]);
     assert.ok(await reaches(docker, 'c1', second));
     for (const name of ['c2', 'shop', 'web']) await waitForName(host, name, second);
     assert.match(await docker.exec('c1', 'ip', 'route'), /^224\.0\.0\.0\/4 dev ethwe0/m);
@@ -108,7 +108,7 @@ pluginTest(
     // Docker's built-in IPAM could pick an address that is in use on another host.
     await docker.ok('network', 'create', '--driver=weavemesh', '--subnet=10.36.9.0/24', 'foreign');
     await docker.run('c4', '--net=foreign', '--ip=10.36.9.7');
-    assert.ok((await ownedOn(host)).has('10.36.9.7'), 'claimed from the allocator');
+    assert.ok((await getAddressOwners(host)).has('10.36.9.7'), 'claimed from the allocator');
 
     const wrong = await docker.docker(...create, '--opt=works.weave.multicast=perhaps', 'wrong');
     assert.match(wrong.stderr, /unrecognized value "perhaps" for option works\.weave\.multicast/);
@@ -143,7 +143,7 @@ pluginTest(
         await waitForName(host, name, address);
       }
       assert.ok(await reaches(docker, 'c1', addresses.c2), when);
-      assert.equal((await ownedOn(host)).size, 2, when);
+      assert.equal((await getAddressOwners(host)).size, 2, when);
     };
     await check('at first');
     await docker.ok('restart', '-t', '0', 'c1');

@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { projectRoot } from '../../support/vectors.js';
 import { waitFor } from '../../support/wait.js';
@@ -29,7 +29,7 @@ for (const [program, received] of Object.entries(PROGRAMS)) {
     async (lab) => {
       const { hosts } = switchedHosts(lab, 2);
       await startMesh(hosts, { password: PASSWORD });
-      const [sender, listener] = await attachOneEach(hosts);
+      const [sender, listener] = await attachWorkloadPerHost(hosts);
       assert.ok(sender !== undefined && listener !== undefined);
       const blocks = [...document.matchAll(/^```sh\n(.*?)^```$/gms)].map(([, text = '']) => text);
       const lines = blocks.find((text) => text.startsWith(`${program} `))?.replaceAll('\\\n', '');

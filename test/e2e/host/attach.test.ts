@@ -10,10 +10,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
-import type { HostModules } from '../../../host/linux/host-modules.js';
+import type { HostDeps } from '../../../host/linux/host-modules.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { holdFor } from '../../support/wait.js';
-import { HostRig, hasCode, run } from './rig.js';
+import { HostFixture, hasErrorCode, run } from './rig.js';
 
 const PLAIN = { multicastRoute: true };
 
@@ -31,7 +31,7 @@ async function processIn(t: TestContext, netns: string): Promise<ChildProcess> {
 
 test('attached workloads reach each other and have the documented MTU, routes and sysctls', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   const network = await rig.up();
   assert.deepEqual(await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN), ['10.2.1.1/24']);
@@ -49,7 +49,7 @@ test('attached workloads reach each other and have the documented MTU, routes an
 
 test('a bridge inside a workload learns MAC addresses on the correct ports', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [outer, inner] = [await rig.addNetns('outer'), await rig.addNetns('inner')];
   const network = await rig.up();
   await network.weaveAttach.attach(outer, ['10.2.1.1/24'], PLAIN);
@@ -72,7 +72,7 @@ test('a bridge inside a workload learns MAC addresses on the correct ports', asy
 
 test('attach and detach spawn no child processes', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
   const started = t.mock.method(childProcess, 'spawn');
@@ -93,7 +93,7 @@ test('attach and detach spawn no child processes', async (t) => {
 
 test('attach sends a gratuitous ARP for a new address, even if the port comes up late', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   const network = await rig.up();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
@@ -117,7 +117,7 @@ test('attach sends a gratuitous ARP for a new address, even if the port comes up
 
 test('attach is idempotent, and can add addresses and subnets to an attached workload', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
   const none = { multicastRoute: false };
@@ -134,14 +134,14 @@ test('attach is idempotent, and can add addresses and subnets to an attached wor
 
 test('attach rejects invalid addresses and targets without changing any interface', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
   const ports = await rig.ip('link', 'show');
   const refuse = (target: string, cidrs: string[], code: string): Promise<void> =>
     assert.rejects(
       network.weaveAttach.attach(target, cidrs, PLAIN),
-      hasCode(code),
+      hasErrorCode(code),
       `${target} ${cidrs}`,
     );
   for (const cidr of ['999.1.1.1/24', '10.2.1.1', '10.2.1.1/33', '', '10.2.1.1/24 dev lo']) {
@@ -165,7 +165,7 @@ test('attach rejects invalid addresses and targets without changing any interfac
 
 test('an attach that fails partway through is rolled back', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
   // A conflicting chain makes the nftables step fail after the veth pair has been created.
@@ -176,7 +176,7 @@ test('an attach that fails partway through is rolled back', async (t) => {
   const before = await rig.ip('-o', 'link', 'show');
   await assert.rejects(
     network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN),
-    hasCode('nft-failed'),
+    hasErrorCode('nft-failed'),
   );
   assert.equal((await rig.ip('-o', 'link', 'show')).split('\n').length, before.split('\n').length);
   await assert.rejects(rig.addresses(a, 'ethwe'), /does not exist/);
@@ -188,14 +188,14 @@ test('an attach that fails partway through is rolled back', async (t) => {
   await rig.inside(a, 'nft', `add chain ip weave input-ethwe { ${hook} }`);
   await assert.rejects(
     network.weaveAttach.attach(a, ['10.3.1.1/24'], PLAIN),
-    hasCode('nft-failed'),
+    hasErrorCode('nft-failed'),
   );
   assert.deepEqual(await rig.addresses(a, 'ethwe'), ['10.2.1.1/24']);
 });
 
 test('attach and detach do not touch an interface that Weave Net did not create', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   const network = await rig.up();
   // Test both a veth whose peer is not on the bridge and a TUN device.
@@ -204,13 +204,13 @@ test('attach and detach do not touch an interface that Weave Net did not create'
   await run('ip', '-n', a, 'tuntap', 'add', 'dev', 'ethwe', 'mode', 'tun');
   await assert.rejects(
     network.weaveAttach.attach(b, ['10.2.1.1/24'], PLAIN),
-    hasCode('interface-foreign'),
+    hasErrorCode('interface-foreign'),
   );
   await assert.rejects(
     network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN),
-    hasCode('interface-foreign'),
+    hasErrorCode('interface-foreign'),
   );
-  await assert.rejects(network.weaveAttach.detach(a, []), hasCode('link-not-found'));
+  await assert.rejects(network.weaveAttach.detach(a, []), hasErrorCode('link-not-found'));
   await run('ip', '-n', a, 'link', 'show', 'ethwe');
 });
 
@@ -218,7 +218,7 @@ test('attach and detach do not touch an interface that Weave Net did not create'
  * Simulates a crash by failing every host operation, including rollback, once `steps.left` is used
  * up.
  */
-function crashAfterSteps(modules: HostModules, steps: { left: number }): HostModules {
+function crashAfterSteps(deps: HostDeps, steps: { left: number }): HostDeps {
   const limited = <T extends object>(tool: T): T =>
     new Proxy(tool, {
       get: (target, name) => {
@@ -229,13 +229,13 @@ function crashAfterSteps(modules: HostModules, steps: { left: number }): HostMod
         };
       },
     });
-  const { ip, nft, sysctl } = modules;
-  return { ...modules, ip: limited(ip), nft: limited(nft), sysctl: limited(sysctl) };
+  const { ip, nft, sysctl } = deps;
+  return { ...deps, ip: limited(ip), nft: limited(nft), sysctl: limited(sysctl) };
 }
 
 test('repeating an attach completes it, whichever step the router was killed at', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
   const snapshot = async (netns: string): Promise<string> => {
     const all = [await run('ip', '-n', netns, '-4', 'addr'), await run('ip', '-n', netns, 'route')];
@@ -246,7 +246,7 @@ test('repeating an attach completes it, whichever step the router was killed at'
   for (let count = 0; isKilled; count++) {
     const netns = await rig.addNetns(`a${count}`);
     const steps = { left: Number.POSITIVE_INFINITY };
-    const dying = rig.network({}, [], (modules) => crashAfterSteps(modules, steps));
+    const dying = rig.network({}, [], (deps) => crashAfterSteps(deps, steps));
     await dying.setUpBridge();
     steps.left = count;
     isKilled = await dying.weaveAttach.attach(netns, ['10.2.1.1/24'], PLAIN).then(
@@ -265,7 +265,7 @@ test('repeating an attach completes it, whichever step the router was killed at'
 
 test('a repeated CNI ADD completes a half-attached pod, even if its port alias has changed', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const { pods } = await rig.up();
   const [ident, netns, ifName] = ['cni:weave:c1:eth0', `/run/netns/${a}`, 'eth0'];
@@ -284,14 +284,14 @@ test('a repeated CNI ADD completes a half-attached pod, even if its port alias h
 
 test('detach removes the given addresses, and deletes the interface when none remain', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
-  await assert.rejects(network.weaveAttach.detach(a, []), hasCode('link-not-found'));
+  await assert.rejects(network.weaveAttach.detach(a, []), hasErrorCode('link-not-found'));
   await network.weaveAttach.attach(a, ['10.2.1.1/24', '10.2.1.2/24', '10.3.1.1/24'], PLAIN);
   await assert.rejects(
     network.weaveAttach.detach(a, ['10.2.1.1/16']),
-    hasCode('address-not-attached'),
+    hasErrorCode('address-not-attached'),
   );
   // By default, the kernel deletes secondary addresses along with the subnet's primary address.
   assert.deepEqual(await network.weaveAttach.detach(a, ['10.2.1.1/24']), ['10.2.1.1/24']);
@@ -306,7 +306,7 @@ test('detach removes the given addresses, and deletes the interface when none re
 
 test('attach resolves a path, symlink or PID to the same network namespace', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
   const dir = await mkdtemp(join(tmpdir(), 'weave-net-'));
@@ -324,12 +324,12 @@ test('attach resolves a path, symlink or PID to the same network namespace', asy
   assert.deepEqual(list[0]?.cidrs, ['10.2.1.1/24', '10.2.1.2/24', '10.2.1.3/24']);
   await writeFile(join(odd, 'file'), '');
   const wrong = network.weaveAttach.attach(join(odd, 'file'), ['10.2.1.4/24'], PLAIN);
-  await assert.rejects(wrong, hasCode('netns-invalid'));
+  await assert.rejects(wrong, hasErrorCode('netns-invalid'));
 });
 
 test('concurrent attach calls are serialised, and similar namespace names do not collide', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
   const names = await Promise.all(
     [1, 2, 3, 4, 5, 6].map((n) => rig.addNetns(`same-long-name-${n}`)),
@@ -350,7 +350,7 @@ test('concurrent attach calls are serialised, and similar namespace names do not
 
 test('a workload accepts multicast only from its own subnets', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [a, b, c] = await Promise.all(['a', 'b', 'c'].map((label) => rig.addNetns(label)));
   const network = await rig.up();
   await network.weaveAttach.attach(a as string, ['10.2.1.1/24'], PLAIN);
@@ -367,7 +367,7 @@ test('a workload accepts multicast only from its own subnets', async (t) => {
 
 test('attach finds a container through the engine API, and fails if the container has exited', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const child = await processIn(t, a);
   const { createServer } = await import('node:http');
@@ -387,7 +387,7 @@ test('attach finds a container through the engine API, and fails if the containe
   await network.weaveAttach.attach('c1', ['10.2.1.1/24'], PLAIN);
   const attach = (id: string): Promise<string[]> =>
     network.weaveAttach.attach(id, ['10.2.1.2/24'], PLAIN);
-  await assert.rejects(attach('ended'), hasCode('container-not-running'));
+  await assert.rejects(attach('ended'), hasErrorCode('container-not-running'));
   await assert.rejects(attach('gone'), /Container gone died/);
-  await assert.rejects(attach('other'), hasCode('target-not-found'));
+  await assert.rejects(attach('other'), hasErrorCode('target-not-found'));
 });

@@ -17,12 +17,12 @@ const TIMEOUT_MS = 120_000;
 
 const PROGRAM = `
 import { BridgeNetfilter } from '${distRoot}/host/bridge/bridge-netfilter.js';
-import { createHostModules } from '${distRoot}/host/create-host-modules.js';
+import { createHostDeps } from '${distRoot}/host/create-host-modules.js';
 import { testEnv } from '${distRoot}/test/support/env.js';
 const say = (text) => console.log(text);
 const log = { error: say, warn: say, info: say, debug: say };
-const filter = new BridgeNetfilter('weave', createHostModules({ engines: null }, testEnv({ log })));
-const check = () => say('repaired: ' + filter.check() + ' fault: ' + filter.fault);
+const filter = new BridgeNetfilter('weave', createHostDeps({ engines: null }, testEnv({ log })));
+const check = () => say('repaired: ' + filter.check() + ' fault: ' + filter.problem);
 const { execFileSync: run } = await import('node:child_process');
 check();
 run('ip', ['link', 'add', 'weave', 'type', 'bridge']);

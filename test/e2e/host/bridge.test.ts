@@ -10,7 +10,7 @@ import { PORT_TABLE } from '../../../api/host-resources.js';
 import { parseIp } from '../../../core/ip.js';
 import { parseMac } from '../../../core/mac.js';
 import { readBridgeMac } from '../../../host/bridge/bridge.js';
-import { createHostModules } from '../../../host/create-host-modules.js';
+import { createHostDeps } from '../../../host/create-host-modules.js';
 import { Tap } from '../../../sys/ethernet/tap.js';
 import { Memory } from '../../../sys/memory.js';
 import { withNetns } from '../../../sys/netns.js';
@@ -18,18 +18,18 @@ import { createContainerEngines } from '../../../workloads/registry/container-en
 import { testEnv } from '../../support/env.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
-import { HostRig, hasCode, memoryStore, PEER_MAC, run } from './rig.js';
+import { HostFixture, hasErrorCode, memoryExposureStore, PEER_MAC, run } from './rig.js';
 
 const PLAIN = { multicastRoute: true };
 
 const ready = (t: TestContext): boolean =>
   requireNetns(t) && requireTun(t) && requireTool(t, 'nft');
 
-const linkOf = async (rig: HostRig, name: string): Promise<string> =>
+const linkOf = async (rig: HostFixture, name: string): Promise<string> =>
   rig.ip('-d', '-o', 'link', 'show', 'dev', name);
 
 /** Creates the interfaces of a Weave Net 2 host with bridge type "bridge". */
-async function addLegacyBridge(rig: HostRig): Promise<void> {
+async function addLegacyBridge(rig: HostFixture): Promise<void> {
   await rig.ip('link', 'add', 'weave', 'address', '82:00:00:00:00:07', 'type', 'bridge');
   const pair = ['vethwe-bridge', 'type', 'veth', 'peer', 'name', 'vethwe-pcap'];
   await rig.ip('link', 'add', ...pair);
@@ -41,15 +41,15 @@ async function addLegacyBridge(rig: HostRig): Promise<void> {
 
 test('a new bridge has the documented MAC address, MTU and options', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
-  const modules = createHostModules(
+  const rig = await HostFixture.create(t);
+  const deps = createHostDeps(
     { hostNetnsPath: `/run/netns/${rig.host}`, engines: createContainerEngines([]) },
     testEnv(),
   );
-  t.after(() => modules.netns.host.close());
-  assert.equal(await readBridgeMac('weave', modules), null);
+  t.after(() => deps.netns.host.close());
+  assert.equal(await readBridgeMac('weave', deps), null);
   const network = await rig.up();
-  assert.equal(await readBridgeMac('weave', modules), 0x820000000001);
+  assert.equal(await readBridgeMac('weave', deps), 0x820000000001);
   const link = await linkOf(rig, 'weave');
   assert.match(link, /mtu 1376 .*state (UP|DOWN|UNKNOWN)/);
   assert.match(link, new RegExp(`link/ether ${PEER_MAC} .* stp_state 0 .* mcast_snooping 0`));
@@ -63,9 +63,9 @@ test('a new bridge has the documented MAC address, MTU and options', async (t) =
 
 test('the TAP device becomes a port, and the bridge keeps its MTU and MAC', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
-  await assert.rejects(network.attachTap(), hasCode('tap-missing'));
+  await assert.rejects(network.attachTap(), hasErrorCode('tap-missing'));
   await rig.ip('tuntap', 'add', 'dev', 'vethwe-tap', 'mode', 'tap');
   await network.attachTap();
   await network.attachTap();
@@ -102,13 +102,13 @@ function udpSum(frame: DataView, frameBytes: number): number {
 
 test('frames reach the TAP device with valid checksums, and an open TAP blocks a second router', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const network = await rig.up();
   const tap = withNetns(`/run/netns/${rig.host}`, () => Tap.open({ name: 'vethwe-tap' }));
   t.after(() => tap.close());
   await network.attachTap();
-  await assert.rejects(rig.up(), hasCode('router-running'));
+  await assert.rejects(rig.up(), hasErrorCode('router-running'));
   await network.setUp();
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
   const neighbour = ['10.2.1.9', 'lladdr', '02:00:00:00:00:09', 'dev', 'ethwe'];
@@ -128,7 +128,7 @@ test('frames reach the TAP device with valid checksums, and an open TAP blocks a
 
 test('bridge setup reports whether the nftables rules of a previous run are still installed', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const first = rig.network();
   assert.equal(await first.setUpBridge(), false);
   await first.setUpRules();
@@ -141,7 +141,7 @@ test('bridge setup reports whether the nftables rules of a previous run are stil
 
 test('the bridge is brought back up after another program sets it down', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
   assert.equal(await network.reconcile(), false);
   await rig.ip('link', 'set', 'weave', 'down');
@@ -153,7 +153,7 @@ test('the bridge is brought back up after another program sets it down', async (
 
 test('STP and the multicast querier are disabled again after being enabled on the bridge', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
   await rig.ip('link', 'set', 'weave', 'type', 'bridge', 'stp_state', '1', 'mcast_querier', '1');
   assert.equal(await network.reconcile(), true);
@@ -163,7 +163,7 @@ test('STP and the multicast querier are disabled again after being enabled on th
 
 test("a pod's port that was removed from the bridge is restored with its rules", async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   const network = await rig.up({ portSecurity: { checksPods: true, expectNpc: false } });
   await network.weaveAttach.attach(a, ['10.2.1.1/24'], PLAIN);
@@ -188,7 +188,7 @@ test("a pod's port that was removed from the bridge is restored with its rules",
 
 test('a pre-existing bridge keeps its MAC address when a port is added', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   await rig.ip('link', 'add', 'weave', 'type', 'bridge');
   await rig.up();
   assert.match(await linkOf(rig, 'weave'), new RegExp(PEER_MAC));
@@ -200,7 +200,7 @@ test('a pre-existing bridge keeps its MAC address when a port is added', async (
 
 test('the router adopts a Weave Net 2 bridge and its workloads, and deletes the pcap veth pair', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   // Create a decoy veth pair in other namespaces, with the same interface indexes as the workload's
   // pair.
   const [decoy, decoyHost] = [await rig.addNetns('0'), await rig.addNetns('1')];
@@ -214,7 +214,7 @@ test('the router adopts a Weave Net 2 bridge and its workloads, and deletes the 
   await run('ip', '-n', a, 'addr', 'add', '10.2.1.1/24', 'dev', 'ethwe');
   await rig.ip('addr', 'add', '10.2.1.100/24', 'dev', 'weave');
   // The exposure store is empty, as if the host was rolled back to Weave Net 2 and exposed there.
-  const network = await rig.up({ exposureStore: memoryStore([]) });
+  const network = await rig.up({ exposureStore: memoryExposureStore([]) });
   await assert.rejects(linkOf(rig, 'vethwe-bridge'), /does not exist/);
   await assert.rejects(linkOf(rig, 'vethwe-pcap'), /does not exist/);
   assert.match(await linkOf(rig, 'weave'), new RegExp(`mtu 65521 .*${PEER_MAC}`));
@@ -235,7 +235,7 @@ test('the router adopts a Weave Net 2 bridge and its workloads, and deletes the 
 
 test('bridge setup fails without changes while a Weave Net 2 router is running', async (t) => {
   if (!ready(t) || !requireTool(t, 'tcpdump')) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   await addLegacyBridge(rig);
   const capture: ChildProcess = spawn(
     'ip',
@@ -244,21 +244,21 @@ test('bridge setup fails without changes while a Weave Net 2 router is running',
   );
   t.after(() => capture.kill('SIGKILL'));
   await new Promise((resolve) => capture.stderr?.once('data', resolve));
-  await assert.rejects(rig.up(), hasCode('router-running'));
+  await assert.rejects(rig.up(), hasErrorCode('router-running'));
   await linkOf(rig, 'vethwe-bridge');
 });
 
 test("setup fails if a non-bridge interface already has the bridge's name", async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   await rig.ip('tuntap', 'add', 'dev', 'weave', 'mode', 'tun');
-  await assert.rejects(rig.up(), hasCode('bridge-name-taken'));
-  assert.throws(() => rig.network({ mtu: 12 }), hasCode('config-invalid'));
+  await assert.rejects(rig.up(), hasErrorCode('bridge-name-taken'));
+  assert.throws(() => rig.network({ mtu: 12 }), hasErrorCode('config-invalid'));
 });
 
 test('a deleted bridge is recreated with its workloads, addresses and rules', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   const network = await rig.up();
   await rig.ip('tuntap', 'add', 'dev', 'vethwe-tap', 'mode', 'tap');
@@ -279,7 +279,7 @@ test('a deleted bridge is recreated with its workloads, addresses and rules', as
 
 test('reset removes interfaces and rules from the host and its workloads, and is idempotent', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   await addLegacyBridge(rig);
   const network = await rig.up();

@@ -12,7 +12,7 @@ import type { TestContext } from 'node:test';
 import { e2e } from '../../support/e2e.js';
 import { DockerHost } from '../../support/lab/docker.js';
 import type { Host } from '../../support/lab/host.js';
-import { ownedOn } from '../../support/lab/ipam.js';
+import { getAddressOwners } from '../../support/lab/ipam.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { run } from '../../support/shell.js';
@@ -45,7 +45,7 @@ function dockerTest(name: string, args: readonly string[], body: (rig: Rig) => P
  * characters.
  */
 async function allocations(host: Host): Promise<string[]> {
-  return [...(await ownedOn(host))].map(([address, who]) => {
+  return [...(await getAddressOwners(host))].map(([address, who]) => {
     return `${who.split(' ')[1]?.slice(0, 12)} ${address}`;
   });
 }

@@ -9,7 +9,7 @@ import { type TestContext, test } from 'node:test';
 import { parseCidr, parseIp } from '../../../core/ip.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
-import { HostRig, hasCode, memoryStore, run } from './rig.js';
+import { HostFixture, hasErrorCode, memoryExposureStore, run } from './rig.js';
 
 const PLAIN = { multicastRoute: true };
 const EXPOSED = '10.2.1.100/24';
@@ -17,7 +17,7 @@ const EXPOSED = '10.2.1.100/24';
 const ready = (t: TestContext): boolean => requireNetns(t) && requireTool(t, 'nft');
 
 /** Adds an external network behind the host, which counts incoming packets by source address. */
-async function addExternalNetwork(rig: HostRig): Promise<string> {
+async function addExternalNetwork(rig: HostFixture): Promise<string> {
   const external = await rig.addNetns('world');
   await rig.ip('link', 'add', 'up0', 'type', 'veth', 'peer', 'name', 'eth0', 'netns', external);
   await rig.ip('addr', 'add', '192.0.2.1/24', 'dev', 'up0');
@@ -38,7 +38,7 @@ async function addExternalNetwork(rig: HostRig): Promise<string> {
   return external;
 }
 
-async function packetsFrom(rig: HostRig, external: string, source: string): Promise<number> {
+async function packetsFrom(rig: HostFixture, external: string, source: string): Promise<number> {
   const text = await rig.rules(external);
   const match = new RegExp(`ip saddr ${source.replaceAll('.', '\\.')} counter packets (\\d+)`);
   return Number(match.exec(text)?.[1]);
@@ -46,7 +46,7 @@ async function packetsFrom(rig: HostRig, external: string, source: string): Prom
 
 test('the host reaches workloads only while it is exposed', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   // New namespaces inherit ip_forward from the test machine.
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=0');
@@ -69,7 +69,7 @@ test('the host reaches workloads only while it is exposed', async (t) => {
 
 test('VXLAN traffic to neighbours bypasses conntrack', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   await addExternalNetwork(rig);
   const network = await rig.up();
   await rig.ip('link', 'add', 'vethwe-vxlan', 'type', 'veth', 'peer', 'name', 'other');
@@ -87,7 +87,7 @@ test('VXLAN traffic to neighbours bypasses conntrack', async (t) => {
 
 test('a link-local address that dhcpcd added to the bridge is not treated as exposed', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
   await network.expose(EXPOSED, { masquerade: true });
   await rig.ip('addr', 'add', '169.254.7.7/16', 'dev', 'weave');
@@ -100,7 +100,7 @@ test('a link-local address that dhcpcd added to the bridge is not treated as exp
 
 test('exposed addresses in the same subnet can be hidden individually', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
   for (const cidr of [EXPOSED, '10.2.1.101/24', '10.3.1.100/24']) {
     await network.expose(cidr, { masquerade: true });
@@ -113,13 +113,13 @@ test('exposed addresses in the same subnet can be hidden individually', async (t
   assert.match(await rig.rules(), /ip saddr 10\.2\.1\.0\/24 ip daddr != 10\.2\.1\.0\/24 masq/);
   await assert.rejects(
     network.expose('10.2.1.0/24', { masquerade: true }),
-    hasCode('address-unusable'),
+    hasErrorCode('address-unusable'),
   );
 });
 
 test('traffic between workloads through a service IP keeps its source address', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   await rig.inside(rig.host, 'sysctl', '-q', 'net.ipv4.ip_forward=1');
   const policies = { portSecurity: { checksPods: false, expectNpc: true } };
@@ -172,7 +172,7 @@ test('traffic between workloads through a service IP keeps its source address', 
 
 test('external clients keep their source address when connecting to local workloads', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const external = await addExternalNetwork(rig);
   const network = await rig.up();
@@ -206,7 +206,7 @@ function serve(t: TestContext, netns: string, port: number, text: string): void 
 
 test('the iptables rules from the Weave Net 2 guide still export and import services', async (t) => {
   if (!ready(t) || !requireTool(t, 'iptables')) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const external = await addExternalNetwork(rig);
   // The external network has no route to the overlay.
@@ -235,7 +235,7 @@ test('the iptables rules from the Weave Net 2 guide still export and import serv
 
 test("outbound workload traffic uses the host's address only if masquerading is enabled", async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   const external = await addExternalNetwork(rig);
   const network = await rig.up();
@@ -255,7 +255,7 @@ test("outbound workload traffic uses the host's address only if masquerading is 
 
 test('exposing an address with a longer prefix does not masquerade traffic between workloads', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   await addExternalNetwork(rig);
   await rig.ip('route', 'add', 'default', 'via', '192.0.2.2');
@@ -272,7 +272,7 @@ test('exposing an address with a longer prefix does not masquerade traffic betwe
 
 test('a third-party masquerade rule for 10.0.0.0/8 does not affect traffic between workloads', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [a, b] = [await rig.addNetns('a'), await rig.addNetns('b')];
   await rig.inside(rig.host, 'nft', 'add table ip user');
   const chain = 'out { type nat hook postrouting priority 100; }';
@@ -293,8 +293,8 @@ test('a third-party masquerade rule for 10.0.0.0/8 does not affect traffic betwe
 
 test('exposed addresses are restored after a reboot, and hidden ones are not', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
-  const exposureStore = memoryStore(null);
+  const rig = await HostFixture.create(t);
+  const exposureStore = memoryExposureStore(null);
   const first = await rig.up({ exposureStore });
   await first.expose(EXPOSED, { masquerade: false });
   await first.expose('10.3.1.1/24', { masquerade: true, automatic: true });
@@ -323,8 +323,8 @@ test('exposed addresses are restored after a reboot, and hidden ones are not', a
 
 test('an exposed address is not restored while its subnet is in use on another interface', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
-  const exposureStore = memoryStore(null);
+  const rig = await HostFixture.create(t);
+  const exposureStore = memoryExposureStore(null);
   await (await rig.up({ exposureStore })).expose(EXPOSED, { masquerade: true });
   // Simulate moving the host to a site whose LAN uses the same subnet.
   await rig.ip('link', 'del', 'weave');
@@ -345,8 +345,8 @@ test('an exposed address is not restored while its subnet is in use on another i
 
 test('an address that another program added to the bridge is neither adopted nor restored', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
-  const exposureStore = memoryStore(null);
+  const rig = await HostFixture.create(t);
+  const exposureStore = memoryExposureStore(null);
   const network = rig.network({ exposureStore });
   // The previous router exposes an address just before handing over.
   await (await rig.up({ exposureStore })).expose(EXPOSED, { masquerade: true });
@@ -366,7 +366,7 @@ test('an address that another program added to the bridge is neither adopted nor
 
 test("the host's nftables rules are restored within a second of being deleted or modified", async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
   await network.expose(EXPOSED, { masquerade: true });
   const rules = await rig.rules();
@@ -388,7 +388,7 @@ test("the host's nftables rules are restored within a second of being deleted or
 
 test('an exposed address is restored after it is removed from the bridge', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
   await network.expose(EXPOSED, { masquerade: true });
   await rig.ip('addr', 'flush', 'dev', 'weave');
@@ -399,17 +399,17 @@ test('an exposed address is restored after it is removed from the bridge', async
 
 test('an address that overlaps an existing route is reported with the conflicting interface', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   await addExternalNetwork(rig);
   const network = await rig.up();
-  assert.deepEqual(network.routes.clashes(['192.0.2.7/24', '10.2.1.1/24']), [
+  assert.deepEqual(network.routes.conflicts(['192.0.2.7/24', '10.2.1.1/24']), [
     '192.0.2.7/24 is in 192.0.2.0/24, which this host reaches over "up0"',
   ]);
 });
 
 test('a route that shadows part of the overlay raises a warning until it is removed', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   await addExternalNetwork(rig);
   const network = await rig.up();
   await network.expose('10.32.0.1/12', { masquerade: true });
@@ -432,7 +432,7 @@ test('a route that shadows part of the overlay raises a warning until it is remo
 
 test('an automatic address is not exposed if it overlaps a VPN route', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   await rig.ip('tuntap', 'add', 'tun0', 'mode', 'tun');
   await rig.ip('link', 'set', 'tun0', 'up');
   await rig.ip('route', 'add', '10.0.0.0/8', 'dev', 'tun0');
@@ -451,7 +451,7 @@ test('an automatic address is not exposed if it overlaps a VPN route', async (t)
  */
 test('an underlay client whose address is in the overlay range can still reach the host', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [admin, router, a] = await Promise.all(
     ['admin', 'router', 'a'].map((n) => rig.addNetns(n)),
   );
@@ -513,14 +513,14 @@ test('an underlay client whose address is in the overlay range can still reach t
 
 test('on a kernel without NAT, setup succeeds with a warning that workloads cannot use DNS', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
-  const network = rig.network({}, [], (modules) => ({
-    ...modules,
+  const rig = await HostFixture.create(t);
+  const network = rig.network({}, [], (deps) => ({
+    ...deps,
     nft: {
-      ...modules.nft,
+      ...deps.nft,
       apply: async (netns, script) => {
         if (script.includes('type nat')) throw new Error('Could not process rule: no NAT');
-        await modules.nft.apply(netns, script);
+        await deps.nft.apply(netns, script);
       },
     },
   }));

@@ -14,13 +14,13 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { waitFor } from '../../support/wait.js';
-import { HostRig } from './rig.js';
+import { HostFixture } from './rig.js';
 
 const HOST_ADDRESS = '10.2.1.100';
 const START_MS = 20_000;
 
 /** Starts a process on the host, and kills it when the test ends. */
-function start(t: TestContext, rig: HostRig, argv: readonly string[], env = {}): void {
+function start(t: TestContext, rig: HostFixture, argv: readonly string[], env = {}): void {
   const child = spawn('ip', ['netns', 'exec', rig.host, ...argv], {
     stdio: 'ignore',
     env: { ...process.env, ...env },
@@ -35,7 +35,7 @@ function folderFor(t: TestContext): string {
 }
 
 /** Enables ufw on a copy of /etc/ufw, so that it does not start at the test machine's next boot. */
-async function startUfw(t: TestContext, rig: HostRig): Promise<void> {
+async function startUfw(t: TestContext, rig: HostFixture): Promise<void> {
   const folder = folderFor(t);
   cpSync('/etc/ufw', folder, { recursive: true });
   const script = `mount --bind ${folder} /etc/ufw && ufw --force enable`;
@@ -43,7 +43,7 @@ async function startUfw(t: TestContext, rig: HostRig): Promise<void> {
 }
 
 /** Starts firewalld with a private D-Bus daemon. */
-async function startFirewalld(t: TestContext, rig: HostRig): Promise<void> {
+async function startFirewalld(t: TestContext, rig: HostFixture): Promise<void> {
   const folder = folderFor(t);
   const bus = `unix:path=${folder}/bus`;
   const policy = '<allow send_destination="*" eavesdrop="true"/><allow eavesdrop="true"/>';
@@ -73,7 +73,7 @@ for (const [name, tools, startFirewall] of [
       !['nft', 'dnsmasq', 'dig', ...tools].every((tool) => requireTool(t, tool))
     )
       return;
-    const rig = await HostRig.create(t);
+    const rig = await HostFixture.create(t);
     const workload = await rig.addNetns('a');
     await startFirewall(t, rig);
     start(t, rig, ['dnsmasq', '-k', '-C', '/dev/null', '--no-resolv', '--address=/web/10.2.1.9']);

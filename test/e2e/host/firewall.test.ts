@@ -23,20 +23,20 @@ import {
   udp,
 } from '../../support/traffic/frames.js';
 import { waitFor } from '../../support/wait.js';
-import { HostRig, PEER_MAC, run } from './rig.js';
+import { HostFixture, PEER_MAC, run } from './rig.js';
 
 const EXPOSED = '10.2.1.100/24';
 
 const ready = (t: TestContext): boolean => requireNetns(t) && requireTool(t, 'nft');
 
 interface Site {
-  readonly rig: HostRig;
+  readonly rig: HostFixture;
   readonly external: string;
   readonly workload: string;
 }
 
 async function build(t: TestContext): Promise<Site> {
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const [external, workload] = [await rig.addNetns('world'), await rig.addNetns('a')];
   await rig.ip('link', 'add', 'up0', 'type', 'veth', 'peer', 'name', 'eth0', 'netns', external);
   await rig.ip('addr', 'add', '192.0.2.1/24', 'dev', 'up0');
@@ -223,7 +223,7 @@ test('a workload can reach a loopback address through a DNAT rule on the host', 
 
 test('VXLAN traffic is tracked by conntrack if the host firewall drops input by default', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up();
   await network.expose(EXPOSED, { masquerade: true });
   // Only the interface name matters here, so a bridge stands in for the VXLAN device.
@@ -240,7 +240,7 @@ test('VXLAN traffic is tracked by conntrack if the host firewall drops input by 
 
 test("TCP MSS clamping does not affect VMs on the host's other bridges", async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const network = await rig.up({ mtu: 1376 });
   await rig.ip('link', 'add', 'br0', 'type', 'bridge');
   await rig.ip('link', 'set', 'br0', 'up');
@@ -302,7 +302,7 @@ test('the host reaches a workload through a port forwarded from 127.0.0.1', asyn
 
 test('rate limits apply to every workload port, but not to the overlay TAP port', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   await rig.up();
   // Port names used by `weave attach`, the Docker plugin and the overlay's TAP device.
   const ports = ['vethwepl0000001', 'vethwed01234567', 'vethwe-tap'];
@@ -471,14 +471,14 @@ test('accept rules in a third-party chain are removed when they are no longer ne
 test('a read-only third-party chain causes one warning and does not block setup', async (t) => {
   if (!ready(t)) return;
   const { rig, workload } = await build(t);
-  const network = rig.network({}, [], (modules) => ({
-    ...modules,
+  const network = rig.network({}, [], (deps) => ({
+    ...deps,
     nft: {
-      ...modules.nft,
+      ...deps.nft,
       apply: (netns, script) =>
         script.includes('rule inet owned')
           ? Promise.reject(new Error('nft: Operation not permitted'))
-          : modules.nft.apply(netns, script),
+          : deps.nft.apply(netns, script),
     },
   }));
   await rig.inside(
@@ -499,14 +499,14 @@ test('a read-only third-party chain causes one warning and does not block setup'
 test("a warning about firewalld's locked table is shown until the bridge is in the trusted zone", async (t) => {
   if (!ready(t)) return;
   const { rig } = await build(t);
-  const network = rig.network({}, [], (modules) => ({
-    ...modules,
+  const network = rig.network({}, [], (deps) => ({
+    ...deps,
     nft: {
-      ...modules.nft,
+      ...deps.nft,
       apply: (netns, script) =>
         script.includes('rule inet firewalld')
           ? Promise.reject(new Error('nft: Operation not permitted'))
-          : modules.nft.apply(netns, script),
+          : deps.nft.apply(netns, script),
     },
   }));
   const nft = (script: string) => rig.inside(rig.host, 'nft', script);
@@ -586,7 +586,7 @@ test('a warning gives working commands when iptables-legacy drops DNS queries fr
   await network.setNameServer({ addresses: [server], port: 6787, clientPort: 53 });
   const passes = async (): Promise<boolean> => {
     const question = { from: '10.2.1.1', fromPort: 4444, to: server, toPort: 53 } as const;
-    const [verdict] = await network.askPacketFilter([{ ...question, protocol: 'udp' }]);
+    const [verdict] = await network.probeFirewall([{ ...question, protocol: 'udp' }]);
     return verdict?.refusal === null;
   };
   assert.equal(await passes(), false);
@@ -602,7 +602,7 @@ test('a warning gives working commands when iptables-legacy drops DNS queries fr
 
 test('a default-deny host accepts DNS queries from Docker networks created after startup', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   await rig.inside(rig.host, 'nft', 'add table inet own');
   const closed = '{ type filter hook input priority 0; policy drop; }';
   await rig.inside(rig.host, 'nft', `add chain inet own input ${closed}`);

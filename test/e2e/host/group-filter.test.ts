@@ -25,7 +25,7 @@ import {
   udp,
 } from '../../support/traffic/frames.js';
 import { holdFor, waitFor } from '../../support/wait.js';
-import { HostRig, run } from './rig.js';
+import { HostFixture, run } from './rig.js';
 
 const LIMIT_MS = 5000;
 const OTHER_HOST = '02:00:00:00:00:09';
@@ -97,7 +97,7 @@ class Fixture {
 
 test('the bridge forwards IPv4 multicast only to group members, and floods IPv6 multicast', async (t) => {
   if (!requireNetns(t) || !requireTun(t) || !requireTool(t, 'nft')) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const workloads = [await rig.addNetns('listener'), await rig.addNetns('idle')] as const;
   const network = await rig.up();
   const tap = withNetns(`/run/netns/${rig.host}`, () => Tap.open({ name: 'vethwe-tap' }));

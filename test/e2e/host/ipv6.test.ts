@@ -3,15 +3,15 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
-import { HostRig, run } from './rig.js';
+import { HostFixture, run } from './rig.js';
 
 const PLAIN = { multicastRoute: true };
 const RANGE = parseCidr('fd00:1:2::/96');
 
 const ready = (t: TestContext): boolean => requireNetns(t) && requireTool(t, 'nft');
 
-async function createRig(t: TestContext): Promise<HostRig> {
-  const rig = await HostRig.create(t);
+async function createRig(t: TestContext): Promise<HostFixture> {
+  const rig = await HostFixture.create(t);
   rig.ipv6Range = RANGE;
   return rig;
 }
@@ -37,7 +37,7 @@ test('workloads get IPv4 and IPv6 addresses, even if the container engine has di
 
 test('an existing IPv4-only workload gets its IPv6 address when it is attached again', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   await (await rig.up()).weaveAttach.attach(a, ['10.2.1.1/24', '10.2.1.2/24'], PLAIN);
   rig.ipv6Range = RANGE;
@@ -91,7 +91,7 @@ test('an exposed host gets an IPv6 address, and masquerades IPv6 only for a uniq
 
 test('workloads get only IPv4 addresses when the MTU is below 1280', async (t) => {
   if (!ready(t)) return;
-  const rig = await HostRig.create(t);
+  const rig = await HostFixture.create(t);
   const a = await rig.addNetns('a');
   await rig.up({ mtu: 1200 });
   rig.ipv6Range = RANGE;

@@ -5,9 +5,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { systemClock } from '../../../core/clock.js';
-import { createHostModules } from '../../../host/create-host-modules.js';
+import { createHostDeps } from '../../../host/create-host-modules.js';
 import type { RulesObserver } from '../../../host/firewall/enforcer.js';
-import { FilterWriter, type KeptRules } from '../../../host/firewall/filter-writer.js';
+import { FirewallWriter, type ManagedTables } from '../../../host/firewall/firewall-writer.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { testEnv } from '../../support/env.js';
 import { Lab } from '../../support/lab/lab.js';
@@ -18,7 +18,7 @@ import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.js';
 const LIMIT_MS = 5000;
 
 interface Kept {
-  readonly rules: KeptRules<readonly string[]>;
+  readonly rules: ManagedTables<readonly string[]>;
   /** Advances the clock far enough for the table's fingerprint to be recorded. */
   readonly note: () => void;
   wanted: readonly string[];
@@ -29,11 +29,11 @@ interface Kept {
 function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept {
   let aheadMs = 0;
   const clock = { ...systemClock, nowMs: () => systemClock.nowMs() + aheadMs };
-  const modules = createHostModules(
+  const deps = createHostDeps(
     { hostNetnsPath: `/run/netns/${netns}`, engines: createContainerEngines([]) },
     testEnv({ clock }),
   );
-  const writer = new FilterWriter(modules);
+  const writer = new FirewallWriter(deps);
   const observer: RulesObserver<readonly string[]> = {
     repaired: () => {
       kept.repairs += 1;
@@ -77,7 +77,7 @@ function keep(t: { after(end: () => Promise<void>): void }, netns: string): Kept
   const kept: Kept = { rules, note, wanted: ['192.0.2.50'], repairs: 0 };
   t.after(async () => {
     await writer.stop();
-    modules.netns.host.close();
+    deps.netns.host.close();
   });
   return kept;
 }

@@ -10,16 +10,16 @@ import { PodNetwork } from '../../../cni/pod-network.js';
 import type { Cidr } from '../../../core/ip.js';
 import type { Logger } from '../../../core/log.js';
 import { parseMac } from '../../../core/mac.js';
-import { createHostModules } from '../../../host/create-host-modules.js';
+import { createHostDeps } from '../../../host/create-host-modules.js';
 import { HostNetwork, type HostNetworkOptions } from '../../../host/host-network.js';
-import type { HostModules } from '../../../host/linux/host-modules.js';
+import type { HostDeps } from '../../../host/linux/host-modules.js';
 import { DEFAULT_TAP_NAME } from '../../../host/linux/interface-names.js';
 import type { ExposureRecord, ExposureStore } from '../../../host/routes/exposures.js';
-import { Connector } from '../../../workloads/registry/connect.js';
+import { WorkloadConnector } from '../../../workloads/registry/connect.js';
 import { createContainerEngines } from '../../../workloads/registry/container-engines.js';
 import { WeaveAttach } from '../../../workloads/registry/weave-attach.js';
 import { newHealth, testEnv } from '../../support/env.js';
-import { patient } from '../../support/wait.js';
+import { generousTimeoutMs } from '../../support/wait.js';
 
 const execute = promisify(execFile);
 const TOOL_TIMEOUT_MS = 20_000;
@@ -28,21 +28,21 @@ export const PEER_MAC = '82:00:00:00:00:01';
 let rigs = 0;
 
 /** A HostNetwork with the components that attach workloads, wired together as in compose.ts. */
-export class RigNetwork extends HostNetwork {
+export class FixtureNetwork extends HostNetwork {
   readonly weaveAttach: WeaveAttach;
   readonly pods: PodNetwork;
 
-  constructor(options: HostNetworkOptions, modules: HostModules) {
-    super(options, modules);
+  constructor(options: HostNetworkOptions, deps: HostDeps) {
+    super(options, deps);
     const { portSecurity } = this;
     const { bridge } = options;
-    const connector = new Connector(bridge, { ...modules, portSecurity });
-    this.weaveAttach = new WeaveAttach(connector, modules);
-    this.pods = new PodNetwork({ bridge, procPath: '/proc' }, { ...modules, connector });
+    const connector = new WorkloadConnector(bridge, { ...deps, portSecurity });
+    this.weaveAttach = new WeaveAttach(connector, deps);
+    this.pods = new PodNetwork({ bridge, procPath: '/proc' }, { ...deps, connector });
   }
 }
 
-export class HostRig {
+export class HostFixture {
   /** Log lines from all of this fixture's networks, formatted as level, message and fields. */
   readonly logged: string[] = [];
   readonly host: string;
@@ -50,7 +50,7 @@ export class HostRig {
   ipv6Range: Cidr | null = null;
   readonly #prefix: string;
   readonly #netns: string[] = [];
-  readonly #modules: HostModules[] = [];
+  readonly #deps: HostDeps[] = [];
   readonly #networks: HostNetwork[] = [];
 
   readonly #log: Logger = {
@@ -67,9 +67,9 @@ export class HostRig {
     this.host = `${prefix}-host`;
   }
 
-  static async create(t: TestContext): Promise<HostRig> {
+  static async create(t: TestContext): Promise<HostFixture> {
     rigs += 1;
-    const rig = new HostRig(`wtF-${process.pid}-${rigs}`);
+    const rig = new HostFixture(`wtF-${process.pid}-${rigs}`);
     t.after(() => rig.#close());
     await rig.addNetns('host');
     return rig;
@@ -88,9 +88,9 @@ export class HostRig {
   network(
     options: Partial<HostNetworkOptions> = {},
     engineSockets: readonly string[] = [],
-    adapt: (modules: HostModules) => HostModules = (modules) => modules,
-  ): RigNetwork {
-    const modules = createHostModules(
+    adapt: (deps: HostDeps) => HostDeps = (deps) => deps,
+  ): FixtureNetwork {
+    const deps = createHostDeps(
       {
         hostNetnsPath: `/run/netns/${this.host}`,
         engines: createContainerEngines(engineSockets),
@@ -98,7 +98,7 @@ export class HostRig {
       },
       testEnv({ log: this.#log, health: this.health }),
     );
-    this.#modules.push(modules);
+    this.#deps.push(deps);
     const defaults: HostNetworkOptions = {
       bridge: DEFAULT_BRIDGE_NAME,
       tapName: DEFAULT_TAP_NAME,
@@ -109,15 +109,15 @@ export class HostRig {
       dnsPort: 53,
       portSecurity: { checksPods: false, expectNpc: false },
       filtersBridge: false,
-      exposureStore: memoryStore(null),
+      exposureStore: memoryExposureStore(null),
     };
-    const network = new RigNetwork({ ...defaults, ...options }, adapt(modules));
+    const network = new FixtureNetwork({ ...defaults, ...options }, adapt(deps));
     this.#networks.push(network);
     return network;
   }
 
   /** Simulates a router restart by stopping all earlier networks and setting up a new one. */
-  async up(options: Partial<HostNetworkOptions> = {}): Promise<RigNetwork> {
+  async up(options: Partial<HostNetworkOptions> = {}): Promise<FixtureNetwork> {
     await this.end();
     const network = this.network(options);
     await network.setUp();
@@ -175,13 +175,13 @@ export class HostRig {
 
   async #close(): Promise<void> {
     await this.end();
-    for (const modules of this.#modules) modules.netns.host.close();
+    for (const deps of this.#deps) deps.netns.host.close();
     for (const name of this.#netns) await run('ip', 'netns', 'del', name).catch(() => {});
   }
 }
 
 /** Returns an in-memory exposure store that initially contains `stored`. */
-export function memoryStore(stored: readonly ExposureRecord[] | null): ExposureStore {
+export function memoryExposureStore(stored: readonly ExposureRecord[] | null): ExposureStore {
   let exposures = stored;
   return {
     read: () => exposures,
@@ -194,14 +194,14 @@ export function memoryStore(stored: readonly ExposureRecord[] | null): ExposureS
 /** Runs a program and returns its stdout. Throws if the program fails. */
 export async function run(program: string, ...args: string[]): Promise<string> {
   const { stdout } = await execute(program, args, {
-    timeout: patient(TOOL_TIMEOUT_MS),
+    timeout: generousTimeoutMs(TOOL_TIMEOUT_MS),
     encoding: 'utf8',
   });
   return stdout;
 }
 
 /** Returns an `assert.rejects` validator that requires this error code. */
-export function hasCode(code: string): (error: unknown) => boolean {
+export function hasErrorCode(code: string): (error: unknown) => boolean {
   return (error) => {
     const actual = (error as { code?: unknown }).code;
     if (actual === code) return true;

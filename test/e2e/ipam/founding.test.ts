@@ -10,9 +10,9 @@ import {
   allocateFromStart,
   assertDistinct,
   findings,
+  getRangeShares,
   ipamSummary,
   keepAllocating,
-  sharesOn,
 } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
@@ -49,7 +49,7 @@ e2e(
     await Promise.all([h1.waitEstablished(h2), h2.waitEstablished(h1)]);
     const metMs = performance.now();
     await waitFor('a single ring', 30_000, async () => {
-      const [ours, theirs] = await Promise.all([sharesOn(h1), sharesOn(h2)]);
+      const [ours, theirs] = await Promise.all([getRangeShares(h1), getRangeShares(h2)]);
       return JSON.stringify(ours.sort(byPeer)) === JSON.stringify(theirs.sort(byPeer));
     });
     await waitFor('some more addresses', 30_000, async () => {

@@ -10,10 +10,10 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { createServer, type ServerResponse } from 'node:http';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { storedFiles } from '../../../api/io/stored-files.js';
+import { listStateFiles } from '../../../api/io/stored-files.js';
 import { e2e, startMesh } from '../../support/e2e.js';
 import { type Host, WEAVE } from '../../support/lab/host.js';
-import { allocate, ipamSummary, ownedOn } from '../../support/lab/ipam.js';
+import { allocate, getAddressOwners, ipamSummary } from '../../support/lab/ipam.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
@@ -22,7 +22,7 @@ import { waitFor } from '../../support/wait.js';
 const ARGS = ['--ipalloc-range', '10.36.0.0/16', '--ipalloc-default-subnet', '10.36.0.0/24'];
 
 const allocatedAddresses = async (host: Host): Promise<string[]> =>
-  [...(await ownedOn(host)).keys()].sort();
+  [...(await getAddressOwners(host)).keys()].sort();
 
 const addressesIn = async (lab: Lab, netns: string): Promise<string> =>
   (await lab.exec(netns, ['ip', '-o', '-4', 'addr', 'show'])).stdout;
@@ -148,7 +148,7 @@ e2e(
     assert.equal((await Workload.join(h1, 'w2')).address, '10.36.0.3');
     assert.equal(await h1.weaveOk('attach', w1.netns), '10.36.0.1\n', 'and still its own');
     await h1.weaveOk('reset');
-    assert.deepEqual(storedFiles(join(h1.folder, 'db')), [], 'reset leaves no state');
+    assert.deepEqual(listStateFiles(join(h1.folder, 'db')), [], 'reset leaves no state');
   },
 );
 

@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict';
 import { e2e, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
-import { findings, ipamSummary, ownedOn } from '../../support/lab/ipam.js';
+import { findings, getAddressOwners, ipamSummary } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
@@ -39,7 +39,7 @@ e2e(
     // On a busy machine the remote ARP reply may arrive too late. In that case the conflict must be
     // reported.
     const far = await Workload.join(h2, 'far');
-    const isLeftOut = !taken.includes(far.address);
+    const isExcluded = !taken.includes(far.address);
     await waitFor('the warning', 30_000, async () => {
       const found = (await findings(h2)).join('\n');
       return /MAC .* is using it|in use twice: here by .*far, and by an unmanaged device/.test(
@@ -47,7 +47,7 @@ e2e(
       );
     });
     const summary = await ipamSummary(h2);
-    assert.match(summary, isLeftOut ? /^ready$/ : /^addresses conflict with an unknown host/);
+    assert.match(summary, isExcluded ? /^ready$/ : /^addresses conflict with an unknown host/);
   },
 );
 
@@ -63,7 +63,7 @@ e2e(
     const refused = await h2.weave('attach', FIXED, other);
     assert.notEqual(refused.code, 0);
     assert.match(refused.stderr, /10\.99\.0\.7\/24 already in use at .*host1.* by .*w1.*anycast/);
-    assert.equal((await ownedOn(h2)).size, 0);
+    assert.equal((await getAddressOwners(h2)).size, 0);
     await h2.weaveOk('attach', FIXED, '--anycast', other);
     const inside = await h2.weave('attach', '10.36.0.9/24', '--anycast', other);
     assert.match(
@@ -114,7 +114,7 @@ e2e(
       lab.ip(to, [`addr add ${moving}/24 dev ethwe`]);
       await host.stopRouter();
       await host.startRouter({ args: ARGS, peers });
-      assert.ok((await ownedOn(host)).has(moving));
+      assert.ok((await getAddressOwners(host)).has(moving));
     };
     await move(h1, w1.netns, [h2.address]);
     lab.ip(w1.netns, [`addr del ${moving}/24 dev ethwe`]);
@@ -122,9 +122,9 @@ e2e(
     await waitFor(
       'release by the first host',
       30_000,
-      async () => !(await ownedOn(h1)).has(moving),
+      async () => !(await getAddressOwners(h1)).has(moving),
     );
     await waitFor('agreement', 30_000, async () => (await ipamSummary(h2)) === 'ready');
-    assert.ok((await ownedOn(h2)).has(moving));
+    assert.ok((await getAddressOwners(h2)).has(moving));
   },
 );

@@ -12,12 +12,12 @@ import { e2e } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import {
   allocate,
-  allocateLate,
   assertDistinct,
   findings,
+  getAddressOwners,
+  getRangeShares,
   ipamSummary,
-  ownedOn,
-  sharesOn,
+  startAllocation,
 } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
@@ -38,7 +38,7 @@ e2e(
     await h3.stopRouter();
 
     await h1.startRouter(init('consensus=3'));
-    const waiting = allocateLate(h1, 'c1');
+    const waiting = startAllocation(h1, 'c1');
     await waitFor('quorum', 5_000, async () =>
       (await ipamSummary(h1)).startsWith('awaiting consensus (quorum: 2, known: 1)'),
     );
@@ -68,9 +68,9 @@ e2e(
     for (const host of hosts) {
       await waitFor('an IPAM ring', 20_000, async () => (await host.weave('prime')).code === 0);
     }
-    assert.ok((await sharesOn(h1)).length >= 2, 'nobody has begun alone');
+    assert.ok((await getRangeShares(h1)).length >= 2, 'nobody has begun alone');
     assertDistinct(await Promise.all(hosts.map((host) => allocate(host, 'c1'))));
-    await ownedOn(...hosts);
+    await getAddressOwners(...hosts);
   },
 );
 
@@ -82,7 +82,7 @@ e2e(
     const [h1, h2, h3] = hosts;
     await h1.startRouter(init('observer'));
     await h2.startRouter({ ...init('observer'), peers: [h1.address] });
-    const waiting = allocateLate(h1, 'c1');
+    const waiting = startAllocation(h1, 'c1');
     await waitFor('priming', 5_000, async () => (await ipamSummary(h1)) === 'priming');
     assert.equal(await ipamSummary(h2), 'idle');
     await h3.startRouter({ ...init('consensus=1'), peers: [h1.address, h2.address] });
@@ -108,7 +108,7 @@ e2e(
     await h2.waitEstablished(h1);
     await h3.startRouter({ ...init(`seed=${h1.name},${h2.name}`), peers: [h1.address] });
     assertDistinct([...apart, await allocate(h3, 'c3')]);
-    await ownedOn(...hosts);
+    await getAddressOwners(...hosts);
   },
 );
 
@@ -121,7 +121,7 @@ e2e(
     await h2.startRouter({ ...init(`seed=${h2.name}`), peers: [h1.address] });
     assertDistinct([await allocate(h2, 'c2'), await allocate(h1, 'c1')]);
     await waitFor('a single ring', 15_000, async () => {
-      const [ours, theirs] = await Promise.all([sharesOn(h1), sharesOn(h2)]);
+      const [ours, theirs] = await Promise.all([getRangeShares(h1), getRangeShares(h2)]);
       return new Set([...ours, ...theirs].map(({ peer }) => peer)).size === 2;
     });
     const other = ['--ipalloc-range', '10.38.0.0/16', '--ipalloc-init', 'consensus=1'];
@@ -159,7 +159,7 @@ e2e(
     await h1.startRouter({ args: own });
     await allocate(h1, 'c1');
     await restart([...own, '--name', '7a:00:00:00:00:99']);
-    assert.deepEqual(await sharesOn(h1), []);
+    assert.deepEqual(await getRangeShares(h1), []);
     keepsOldFile();
     // Restoring the backup restores the old allocations.
     const { code } = await lab.exec(h1.netns, [
@@ -167,7 +167,7 @@ e2e(
     ]);
     assert.equal(code, 0);
     await restart(own);
-    assert.equal([...(await ownedOn(h1)).keys()].join(), '10.36.0.1');
+    assert.equal([...(await getAddressOwners(h1)).keys()].join(), '10.36.0.1');
 
     const otherRange = ['--ipalloc-range', '10.38.0.0/16'];
     await restart(otherRange);
@@ -175,7 +175,7 @@ e2e(
     for (const ident of ['c1', 'c2'])
       assert.equal((await h1.api('DELETE', `/ip/${ident}`)).status, 204);
     await restart(otherRange);
-    assert.deepEqual(await sharesOn(h1), []);
+    assert.deepEqual(await getRangeShares(h1), []);
     assert.equal(await allocate(h1, 'c1'), '10.38.0.1/16');
   },
 );

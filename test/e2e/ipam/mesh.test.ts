@@ -14,9 +14,9 @@ import {
   allocateMany,
   assertDistinct,
   findings,
+  getAddressOwners,
+  getRangeShares,
   ipamSummary,
-  ownedOn,
-  sharesOn,
 } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { nftMatch } from '../../support/lab/underlay.js';
@@ -46,11 +46,11 @@ e2e(
     // others.
     const given = await Promise.all(hosts.map((host) => allocateMany(host, 1000, 16)));
     assertDistinct(given.flat());
-    const owned = await ownedOn(...hosts);
+    const owned = await getAddressOwners(...hosts);
     assert.equal(owned.size, 3000);
     for (const host of hosts) {
       const shares = await waitFor('a ring of three owners', 10_000, async () => {
-        const list = await sharesOn(host);
+        const list = await getRangeShares(host);
         return list.length === 3 ? list : null;
       });
       assert.equal(
@@ -64,7 +64,7 @@ e2e(
     assert.match(alive.stderr, new RegExp(h3.name));
     await h3.stopRouter('SIGKILL');
     await waitFor('unreachable owner', 60_000, async () =>
-      (await sharesOn(h1)).some(({ peer, unreachable }) => peer === h3.name && unreachable),
+      (await getRangeShares(h1)).some(({ peer, unreachable }) => peer === h3.name && unreachable),
     );
     const early = await h1.weave('rmpeer', h3.nickname);
     assert.match(early.stderr, /may come back/);
@@ -79,7 +79,7 @@ e2e(
     assert.equal(answer.replace(/^\d+/, 'N'), `N IPs taken over from ${h3.name}\n`);
     for (const host of [h1, h2]) {
       await waitFor('a ring of two owners', 10_000, async () => {
-        const shares = await sharesOn(host);
+        const shares = await getRangeShares(host);
         const total = shares.reduce((sum, { addresses }) => sum + addresses, 0);
         return shares.length === 2 && total === RANGE_ADDRESSES;
       });
@@ -87,11 +87,11 @@ e2e(
     // The dead host's addresses can be allocated again.
     const more = await allocateMany(h2, 1500, 16, 'more');
     assertDistinct([...(given[0] as string[]), ...(given[1] as string[]), ...more]);
-    await ownedOn(h1, h2);
+    await getAddressOwners(h1, h2);
     // A host that leaves cleanly transfers its range to a peer.
     await h2.weaveOk('reset');
     await waitFor('a ring of one owner', 10_000, async () => {
-      const [share, ...others] = await sharesOn(h1);
+      const [share, ...others] = await getRangeShares(h1);
       return share?.peer === h1.name && share.addresses === RANGE_ADDRESSES && others.length === 0;
     });
   },
@@ -120,7 +120,7 @@ e2e(
     lab.nft(h2.netns, cut(h1));
     for (const host of hosts) {
       await waitFor(`${host.label} alone`, 60_000, async () =>
-        (await sharesOn(host)).some(({ unreachable }) => unreachable),
+        (await getRangeShares(host)).some(({ unreachable }) => unreachable),
       );
     }
     const given = await Promise.all(hosts.map((host) => allocateMany(host, 200, 8)));
@@ -129,11 +129,11 @@ e2e(
     await waitFullMesh(hosts, 60_000);
     for (const host of hosts) {
       await waitFor(`${host.label} sees both`, 30_000, async () =>
-        (await sharesOn(host)).every(({ unreachable }) => !unreachable),
+        (await getRangeShares(host)).every(({ unreachable }) => !unreachable),
       );
       assert.equal(await ipamSummary(host), 'ready');
     }
-    assert.equal((await ownedOn(...hosts)).size, 403);
+    assert.equal((await getAddressOwners(...hosts)).size, 403);
     // h1 allocates more than half of the range, which is possible only if h2 transfers space to it.
     assertDistinct([...given.flat(), ...(await allocateMany(h1, 2200, 16, 'more'))]);
   },

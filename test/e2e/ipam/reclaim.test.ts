@@ -13,13 +13,13 @@ import { fasterClock } from '../../support/fakes/fast-clock.js';
 import type { Host } from '../../support/lab/host.js';
 import {
   allocate,
-  allocateLate,
   allocateMany,
   assertDistinct,
   findings,
+  getAddressOwners,
+  getRangeShares,
   ipamSummary,
-  ownedOn,
-  sharesOn,
+  startAllocation,
 } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
@@ -40,7 +40,7 @@ const MEANWHILE = 10;
 const AGREE_DEADLINE_MS = 30_000;
 
 const ownersOn = async (host: Host): Promise<string[]> =>
-  (await sharesOn(host)).map(({ peer }) => peer).sort();
+  (await getRangeShares(host)).map(({ peer }) => peer).sort();
 
 /**
  * Starts a mesh in which each host owns a range, and waits out the two minutes before new owners
@@ -52,7 +52,7 @@ async function startOwners(hosts: readonly Host[]): Promise<string[]> {
   for (const host of hosts) given.push(await allocate(host, 'first'));
   for (const host of hosts) {
     await waitFor(`all owners on ${host.label}`, 20_000, async () => {
-      return (await sharesOn(host)).length === hosts.length;
+      return (await getRangeShares(host)).length === hosts.length;
     });
   }
   await holdFor(2.5 * MINUTE_MS);
@@ -88,7 +88,7 @@ e2e(
     const free = RANGE_ADDRESSES - 2 - 3;
     const more = await allocateMany(h2, free, 8, 'more');
     assertDistinct([...given.slice(0, 3), ...more]);
-    assert.equal((await ownedOn(h1, h2, h3)).size, RANGE_ADDRESSES - 2);
+    assert.equal((await getAddressOwners(h1, h2, h3)).size, RANGE_ADDRESSES - 2);
   },
 );
 
@@ -109,7 +109,7 @@ e2e(
     });
     assert.match((await findings(h3)).join('\n'), /most range owners are unreachable/);
     assert.ok((await ownersOn(h1)).includes(h3.name), 'it stops before it loses its range');
-    const waiting = allocateLate(h3, 'late');
+    const waiting = startAllocation(h3, 'late');
     await waitFor('take-over', RECLAIM_MS + AGREE_DEADLINE_MS, async () => {
       return !(await ownersOn(h1)).includes(h3.name);
     });
@@ -129,6 +129,6 @@ e2e(
     assert.equal(await h3.weaveOk('attach', w3.netns), `${w3.address}\n`, 'in use, and kept');
     // One initial address per host, plus `early`, `late` and w3, plus those allocated during the
     // partition.
-    assert.equal((await ownedOn(...hosts)).size, 3 + 3 + MEANWHILE);
+    assert.equal((await getAddressOwners(...hosts)).size, 3 + 3 + MEANWHILE);
   },
 );

@@ -8,7 +8,7 @@
  *   [h3] ──┘
  */
 import assert from 'node:assert/strict';
-import { STANDSTILL_MS } from '../../../ipam/io/standstill.js';
+import { STALL_THRESHOLD_MS } from '../../../ipam/io/stall-detection.js';
 import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { allocate, allocateMany, assertDistinct, keepAllocating } from '../../support/lab/ipam.js';
@@ -18,7 +18,7 @@ import { holdFor, waitFor } from '../../support/wait.js';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/20', '--ipalloc-init', 'consensus=3', '--no-dns'];
 const given = Number(process.env['IPAM_STANDSTILL_SECONDS'] ?? 0) * 1000;
-const PAUSE_MS = Math.max(given, STANDSTILL_MS + 3_000);
+const PAUSE_MS = Math.max(given, STALL_THRESHOLD_MS + 3_000);
 const MEANWHILE = 200;
 
 e2e(

@@ -7,8 +7,8 @@ import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import {
-  interfacesIn,
   type PodInterface,
+  parsePodInterfaces,
 } from '../../../kubernetes/client/second-network-annotation.js';
 import type { Sandbox } from '../../../kubernetes/runtime/sandbox.js';
 import { e2e } from '../../support/e2e.js';
@@ -69,7 +69,7 @@ class Pods {
     const condition = this.condition(name);
     return condition === undefined
       ? []
-      : interfacesIn([{ type: 'weave.works/network', ...condition }]);
+      : parsePodInterfaces([{ type: 'weave.works/network', ...condition }]);
   }
 
   async links({ netns }: Sandbox): Promise<string> {

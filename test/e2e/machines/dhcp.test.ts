@@ -40,12 +40,12 @@ e2e(
   async (lab, t) => {
     const [h1, h2] = (await start(lab, 2)) as [Host, Host];
     // Wait for the first lease, because a newly started router first probes for other DHCP servers.
-    assert.ok(await new VirtualMachine(h1, 'early', 8).ask('udhcpc', 'early'));
+    assert.ok(await new VirtualMachine(h1, 'early', 8).requestLease('udhcpc', 'early'));
     for (const [index, client] of DHCP_CLIENTS.entries()) {
       // The request is sent before the router has noticed the port, and the client would retry only
       // after 3 s.
       const machine = new VirtualMachine(h1, client, index + 1);
-      const tookMs = await machine.ask(client, `vm-${client}`);
+      const tookMs = await machine.requestLease(client, `vm-${client}`);
       assert.ok(tookMs !== null && tookMs < underLoad(2_000), `${client}: ${tookMs} ms`);
       t.diagnostic(`${client}: ${Math.round(tookMs)} ms`);
       const address = (await machine.address()) as string;
@@ -61,7 +61,7 @@ e2e(
       assert.match((await machine.exec('ping', '-c', '1', '10.36.0.1')).stdout, /1 received/);
     }
     const second = new VirtualMachine(h2, 'second', 9);
-    await second.ask('udhcpc', 'vm-udhcpc');
+    await second.requestLease('udhcpc', 'vm-udhcpc');
     await waitFor('another name for it', 10_000, () => resolve(h1, 'vm-udhcpc-0009'));
     assert.match(await h1.weaveOk('status'), /Service: dhcp\n +Status: on\n/);
   },
@@ -73,7 +73,7 @@ e2e(
   async (lab) => {
     const [h1, h2, h3] = (await start(lab, 3)) as [Host, Host, Host];
     const machine = new VirtualMachine(h1, 'vm', 1);
-    assert.ok(await machine.ask('udhcpc', 'web1'));
+    assert.ok(await machine.requestLease('udhcpc', 'web1'));
     const address = (await machine.address()) as string;
     const client = await Workload.join(h3, 'client');
     lab.start(machine.netns, ['socat', 'TCP-LISTEN:80,fork', 'EXEC:cat'], { label: 'web1' });
@@ -105,7 +105,7 @@ e2e(
     // After a reboot on the new host, the VM gets the same address.
     machine.switchOff();
     machine.switchOn();
-    assert.ok(await machine.ask('udhcpc', 'web1'));
+    assert.ok(await machine.requestLease('udhcpc', 'web1'));
     assert.equal(await machine.address(), address);
   },
 );
@@ -134,7 +134,7 @@ e2e(
     await h1.waitEstablished(h2);
     for (const [index, host] of [h1, h2].entries()) {
       const machine = new VirtualMachine(host, `vm${index}`, index + 1);
-      await machine.ask('udhcpc', `vm${index}`);
+      await machine.requestLease('udhcpc', `vm${index}`);
       assert.match((await machine.address()) ?? '', /^10\.36\.0\.2[1-5]\d$/);
       await waitFor('the status', 10_000, async () =>
         /dhcp\n +Status: off: another DHCP server is running at 10\.36\.0\.200/.test(
@@ -163,10 +163,13 @@ e2e(
     lab.ip(h1.netns, ['link set tap2 master br9']);
     const container = await Workload.join(h1, 'container');
     const machine = new VirtualMachine(h1, 'machine', 3);
-    assert.ok(await machine.ask('udhcpc', 'machine'), 'a VM port on the same bridge gets a lease');
+    assert.ok(
+      await machine.requestLease('udhcpc', 'machine'),
+      'a VM port on the same bridge gets a lease',
+    );
     const [nicLease, otherLease, { code }] = await Promise.all([
-      nic.ask('udhcpc', 'card', 6_000),
-      other.ask('udhcpc', 'other', 6_000),
+      nic.requestLease('udhcpc', 'card', 6_000),
+      other.requestLease('udhcpc', 'other', 6_000),
       container.exec(['udhcpc', '-i', 'ethwe', '-n', '-q', '-T', '2', '-s', '/bin/true']),
     ]);
     assert.deepEqual([nicLease, otherLease], [null, null]);

@@ -8,7 +8,7 @@
  * @tools dhcp-clients socat
  */
 import assert from 'node:assert/strict';
-import { LOOPED_LIMIT } from '../../../host/firewall/traffic-limit.js';
+import { LOOPED_PORT_FRAMES_PER_SECOND } from '../../../host/firewall/traffic-limit.js';
 import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
 import { e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
@@ -73,7 +73,7 @@ e2eOnBothPaths(
     await startMesh(hosts, { args: [...ARGS, '--no-dhcp'], password: PASSWORD });
     const lan = lab.addNetns('lan');
     for (const [index, { netns }] of hosts.entries()) {
-      lab.cable({ netns: lan, device: `p${index}` }, { netns, device: 'up0' }, 1376);
+      lab.addVethPair({ netns: lan, device: `p${index}` }, { netns, device: 'up0' }, 1376);
       // Like a VLAN or physical NIC, a macvlan port has no veth peer on this host.
       const port = `lan${index + 1}`;
       lab.ip(netns, [`link add link up0 name ${port} type macvlan mode passthru`]);
@@ -107,7 +107,10 @@ e2eOnBothPaths(
       const rate = (1000 * ((await admitted()) - before)) / (performance.now() - startedMs);
       t.diagnostic(`to ${to}: ${Math.round(rate)} frames a second`);
       // Allow 20% extra for the rate limit's burst.
-      assert.ok(rate > 0 && rate < 1.2 * LOOPED_LIMIT, `to ${to}: ${rate} frames a second`);
+      assert.ok(
+        rate > 0 && rate < 1.2 * LOOPED_PORT_FRAMES_PER_SECOND,
+        `to ${to}: ${rate} frames a second`,
+      );
     }
     await lab.exec(h1.netns, ['sh', '-c', fixCommand]);
     for (const host of hosts) {

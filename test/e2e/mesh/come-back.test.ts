@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import {
-  attachOneEach,
+  attachWorkloadPerHost,
   e2e,
   e2eOnBothPaths,
   PASSWORD,
@@ -18,10 +18,10 @@ import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import {
   addAddresses,
+  defaultUnderlay,
   FAR,
   nftMatch,
   underlayAddresses,
-  usualUnderlay,
 } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { underLoad, waitFor } from '../../support/wait.js';
@@ -49,7 +49,7 @@ e2e(
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('answer', 5_000, () => w1.reaches(w2.address));
 
     renumber(h1, 11);
@@ -60,7 +60,7 @@ e2e(
     // Over IPv6 it may see a clean close, because Linux keeps sending from a deleted address while
     // a route exists.
     const log = readFileSync(h2.router?.logPath ?? '', 'utf8');
-    const code = usualUnderlay() === '4' ? 'lost-by-peer' : '(lost|closed)-by-peer';
+    const code = defaultUnderlay() === '4' ? 'lost-by-peer' : '(lost|closed)-by-peer';
     const ended = new RegExp(`connection ended .* code=(${code}|socket-unacknowledged)`, 'g');
     assert.equal(log.match(ended)?.length, 2, log);
 
@@ -79,15 +79,15 @@ e2eOnBothPaths(
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
     const [h1, h2] = hosts;
     const device = 'eth1';
-    lab.cable({ netns: h1.netns, device }, { netns: h2.netns, device }, 1500);
-    const far = underlayAddresses(1, usualUnderlay(), FAR);
+    lab.addVethPair({ netns: h1.netns, device }, { netns: h2.netns, device }, 1500);
+    const far = underlayAddresses(1, defaultUnderlay(), FAR);
     lab.ip(h1.netns, addAddresses(far, device));
-    lab.ip(h2.netns, addAddresses(underlayAddresses(2, usualUnderlay(), FAR), device));
+    lab.ip(h2.netns, addAddresses(underlayAddresses(2, defaultUnderlay(), FAR), device));
     await h1.startRouter({ password: PASSWORD });
     await h2.startRouter({ password: PASSWORD, peers: [h1.address, far[0]] });
     await waitFor('single connection', 10_000, async () => (await h2.connections()).length === 1);
     await waitFullMesh(hosts);
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('answer', 5_000, () => w1.reaches(w2.address));
     const isFirst = (await h2.waitEstablished(h1)).Address.includes(h1.address);
     // Drop packets without taking the link down, so that only a timeout can reveal the failure.
@@ -113,11 +113,11 @@ e2e(
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
     const [h1, h2] = hosts;
     const device = 'eth1';
-    lab.cable({ netns: h1.netns, device }, { netns: h2.netns, device }, 1300);
+    lab.addVethPair({ netns: h1.netns, device }, { netns: h2.netns, device }, 1300);
     const [[far], [farOther]] = [1, 2].map((number) =>
-      underlayAddresses(number, usualUnderlay(), FAR),
+      underlayAddresses(number, defaultUnderlay(), FAR),
     ) as [[string], [string]];
-    const service = usualUnderlay() === '4' ? '192.0.2.1' : '2001:db8:3::1';
+    const service = defaultUnderlay() === '4' ? '192.0.2.1' : '2001:db8:3::1';
     lab.ip(h1.netns, [...addAddresses([far], device), `route add ${service} via ${h2.address}`]);
     lab.ip(h2.netns, [...addAddresses([farOther], device), `addr add ${service} dev lo`]);
     // Simulate a VPN that accepts packets only from the address that it assigned.

@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { attachOneEach, e2e, PASSWORD } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
@@ -27,7 +27,7 @@ e2e(
     const env = { NODE_OPTIONS: preload };
     await h1.startRouter({ password: PASSWORD, peers: [h2.address], env });
     await h1.waitEstablished(h2);
-    const [w1, w2] = (await attachOneEach([h1, h2])) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost([h1, h2])) as [Workload, Workload];
     await waitFor('answer', DEADLINE_MS, () => w1.reaches(w2.address));
     const log = (): string => readFileSync(h1.router?.logPath ?? '', 'utf8');
     const added = (): number => log().match(/connection added/g)?.length ?? 0;

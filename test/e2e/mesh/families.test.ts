@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachOneEach, e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
@@ -20,7 +20,7 @@ e2e('two IPv6-only hosts connect and carry workload traffic', [], async (lab) =>
   await h1.startRouter({ password: PASSWORD });
   await h2.startRouter({ password: PASSWORD, peers: [h1.address] });
   await waitFullMesh(hosts);
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('answer', 5_000, () => w1.reaches(w2.address));
   const connections = await h2.weaveOk('status', 'connections');
   assert.match(connections, /^-> \[2001:db8:1::1\]:6783 +established/m);
@@ -37,7 +37,7 @@ e2e('IPv4-only and IPv6-only hosts communicate through a dual-stack relay', [], 
   await h3.startRouter({ password: PASSWORD, peers: [h1.address, h2.address] });
   await waitFullMesh([h1, h3]);
   await waitFullMesh([h2, h3]);
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('answer through the host with both', 20_000, () => w1.reaches(w2.address));
   // A peer in an unreachable address family is not reported as a failed connection.
   for (const host of [h1, h2]) {

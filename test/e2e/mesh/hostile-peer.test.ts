@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { addAddresses, underlayAddresses } from '../../support/lab/underlay.js';
@@ -43,10 +43,10 @@ e2e(
       password: PASSWORD,
       args: ['--no-discovery', '--ipalloc-range=10.32.0.0/12'],
     });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
     const netns = lab.addNetns('hostile');
-    lab.cable({ netns: switchNetns, device: 'hostile' }, { netns, device: 'eth0' }, 1500);
+    lab.addVethPair({ netns: switchNetns, device: 'hostile' }, { netns, device: 'eth0' }, 1500);
     lab.ip(switchNetns, ['link set hostile master br0']);
     lab.ip(netns, addAddresses(underlayAddresses(66, '4'), 'eth0'));
     const pid = h1.router?.pid;
@@ -86,7 +86,7 @@ e2e(
     const { body } = await h1.api('GET', '/metrics');
     assert.match(
       body,
-      /event="topology-strangers-refused"\} [1-9]/,
+      /event="topology-keyless-peers-refused"\} [1-9]/,
       'the attacks were listened to',
     );
   },

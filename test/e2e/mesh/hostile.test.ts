@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { type Host, WEAVER } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -23,7 +23,7 @@ const ALLOWED_GROWTH_BYTES = 64 * 1024 * 1024;
 
 function addAttackerHost(lab: Lab, switchNetns: string): string {
   const netns = lab.addNetns('stranger');
-  lab.cable({ netns: switchNetns, device: 'stranger' }, { netns, device: 'eth0' }, 1500);
+  lab.addVethPair({ netns: switchNetns, device: 'stranger' }, { netns, device: 'eth0' }, 1500);
   lab.ip(switchNetns, ['link set stranger master br0']);
   lab.ip(netns, addAddresses(underlayAddresses(66), 'eth0'));
   return netns;
@@ -63,7 +63,7 @@ e2e(
     const { hosts, switchNetns } = switchedHosts(lab, 2);
     const [h1] = hosts as [Host, Host];
     await startMesh(hosts, { password: PASSWORD });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
     const attackerNetns = addAttackerHost(lab, switchNetns);
     const before = h1.residentBytes();
@@ -95,7 +95,7 @@ e2e(
     const { hosts } = switchedHosts(lab, 2);
     const [h1] = hosts as [Host, Host];
     await startMesh(hosts, { password: PASSWORD });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
     const attacker = await Workload.attach(h1, 'attacker', '10.40.1.66/16');
     await waitFor('an answer to the attacker', 5_000, () => attacker.reaches(w2.address));

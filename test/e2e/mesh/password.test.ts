@@ -4,7 +4,7 @@
  *   [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2]
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { NEAR_SUBNETS } from '../../support/lab/underlay.js';
@@ -76,7 +76,7 @@ e2e("a connection is unencrypted only if both hosts trust each other's subnet", 
   assert.match(open.Info, /^unencrypted/);
   assert.match(closed.Info, /^encrypted/);
   assert.match(await h1.weaveOk('status'), /TrustedSubnets: 198\.51\.100\.0\/24, 2001:db8:1::\/64/);
-  const [w1, w2, w3] = (await attachOneEach(hosts)) as [Workload, Workload, Workload];
+  const [w1, w2, w3] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload, Workload];
   for (const other of [w2, w3]) {
     await waitFor('answer', 5_000, () => w1.reaches(other.address));
   }
@@ -85,7 +85,7 @@ e2e("a connection is unencrypted only if both hosts trust each other's subnet", 
 e2e('traffic is unencrypted when no password is set', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 2);
   await startMesh(hosts);
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('answer', 5_000, () => w1.reaches(w2.address));
   const connection = (await w1.host.connections())[0];
   assert.equal(connection?.Attrs?.encrypted, undefined);

@@ -8,7 +8,11 @@ import { cpSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { ByteWriter, toHex } from '../../../core/bytes.js';
 import { parsePeerName } from '../../../core/peer-name.js';
-import { encodePages, MAX_VERSION, SUBJECT } from '../../../mesh/book/page.js';
+import {
+  encodeSignedRecords,
+  HOST_RECORD_TYPE,
+  MAX_RECORD_VERSION,
+} from '../../../mesh/records/record.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -235,9 +239,9 @@ e2e(
     await startAll(members);
     await off.stopRouter();
     const hasLeft = new ByteWriter().u64be(1n).u8(2).finish();
-    const page = { author: parsePeerName(off.name), subject: SUBJECT.host, number: 0 };
-    const [payload] = encodePages([
-      { ...page, version: MAX_VERSION, content: hasLeft, signature: null },
+    const page = { origin: parsePeerName(off.name), recordType: HOST_RECORD_TYPE.host, number: 0 };
+    const [payload] = encodeSignedRecords([
+      { ...page, version: MAX_RECORD_VERSION, content: hasLeft, signature: null },
     ]);
     const argv = [process.execPath, AGENT, h1.address, 'book', toHex(payload as Uint8Array)];
     const { code, stderr } = await lab.exec(attacker.netns, argv, {
@@ -245,7 +249,7 @@ e2e(
     });
     assert.equal(code, 0, stderr);
     await waitFor('the refusal', KNOWN_DEADLINE_MS, async () => {
-      return (await h1.report()).WeaveNet?.Counters['pages-forged'] === 1;
+      return (await h1.report()).WeaveNet?.Counters['records-forged'] === 1;
     });
     // `weave forget` on another member does not exclude the host either.
     await h2.weaveOk('forget', off.address);

@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { e2e, PASSWORD } from '../../support/e2e.js';
-import { badlyCabledHosts } from '../../support/lab/topologies.js';
+import { hostsOnLossyLink } from '../../support/lab/topologies.js';
 import { addAddresses, underlayAddresses } from '../../support/lab/underlay.js';
 import { holdFor } from '../../support/wait.js';
 
@@ -18,7 +18,7 @@ e2e(
   "duplicate dials to a peer's second address do not break its connection on a high-latency link",
   [],
   async (lab) => {
-    const [h1, h2] = await badlyCabledHosts(lab, SLOW);
+    const [h1, h2] = await hostsOnLossyLink(lab, SLOW);
     const others = underlayAddresses(11);
     lab.ip(h1.netns, addAddresses(others, 'eth0'));
     await h1.startRouter({ password: PASSWORD });

@@ -11,7 +11,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachOneEach, e2e, PASSWORD } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -69,7 +69,11 @@ function forge(frame: Buffer, text: string): string {
 
 function addContainer(lab: Lab, host: Host): string {
   const container = lab.addNetns('container');
-  lab.cable({ netns: host.netns, device: 'podman0' }, { netns: container, device: 'eth0' }, 1500);
+  lab.addVethPair(
+    { netns: host.netns, device: 'podman0' },
+    { netns: container, device: 'eth0' },
+    1500,
+  );
   lab.ip(host.netns, addAddresses(['192.0.2.1', 'fd00:2::1'], 'podman0'));
   lab.ip(container, [
     ...addAddresses(['192.0.2.2', 'fd00:2::2'], 'eth0'),
@@ -103,7 +107,7 @@ for (const family of [4, 6] as const) {
       const trusting = { password: PASSWORD, args: ['--trusted-subnets', NEAR_SUBNETS] };
       await h1.startRouter(trusting);
       await h2.startRouter({ ...trusting, peers: [h1.address] });
-      const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+      const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
       await h2.waitOverlay(h1, 'fastdp');
       await waitFor('answer', 5_000, () => w2.reaches(w1.address));
       const frame = await captureFrame(lab, family, w2, w1);

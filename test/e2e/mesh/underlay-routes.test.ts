@@ -5,7 +5,12 @@
  */
 import assert from 'node:assert/strict';
 import { setTimeout } from 'node:timers/promises';
-import { attachOneEach, e2eOnOneStage, PASSWORD, startMesh } from '../../support/e2e.js';
+import {
+  attachWorkloadPerHost,
+  e2eWithSharedFixture,
+  PASSWORD,
+  startMesh,
+} from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { routedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
@@ -54,7 +59,7 @@ interface Fixture {
   readonly exit: string;
 }
 
-e2eOnOneStage<Fixture>(
+e2eWithSharedFixture<Fixture>(
   'the mesh stays connected when a user adds a route through the overlay',
   async (lab) => {
     const { hosts } = routedHosts(lab, { underlay: '4' });
@@ -64,7 +69,7 @@ e2eOnOneStage<Fixture>(
     }
     await startMesh(hosts, { password: PASSWORD });
     lab.ip(hosts[0].netns, ['rule add lookup 100 priority 100']);
-    const workloads = await attachOneEach(hosts);
+    const workloads = await attachWorkloadPerHost(hosts);
     const exit = '10.40.0.102';
     await hosts[0].weaveOk('expose', '10.40.0.101/24');
     await hosts[1].weaveOk('expose', `${exit}/24`);

@@ -7,22 +7,22 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Churn } from '../../../bench/npc/churn.js';
+import { PolicyChurnTest } from '../../../bench/npc/churn.js';
 import { Lab } from '../../support/lab/lab.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 
 test('under policy churn, kernel rules stay correct, allowed connections survive and others are denied', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
-  await lab.explain(t, async () => {
-    const churn = await Churn.start(lab, {
-      homes: 4,
-      podsPerHome: 10,
+  await lab.withLogsOnFailure(t, async () => {
+    const churn = await PolicyChurnTest.start(lab, {
+      netnsCount: 4,
+      podsPerNetns: 10,
       policies: 30,
       changesPerSecond: 20,
-      stretchSeconds: 4,
+      compareIntervalSeconds: 4,
       seconds: 12,
-      holds: 20,
+      longLivedConnections: 20,
       // Allow for slow convergence on a busy machine. The soak test uses a strict limit.
       graceMs: 20_000,
       seed: 3,

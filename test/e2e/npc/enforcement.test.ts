@@ -25,7 +25,8 @@ e2e(
     const ingress = (...rules: readonly object[]) =>
       cluster.isolate('b', { policyTypes: ['Ingress'], ingress: rules });
     const log = (): string => readFileSync(host.router?.logPath ?? '', 'utf8');
-    const becomes = (ports: Readonly<Record<number, boolean>>) => cluster.becomes(a, b, ports);
+    const becomes = (ports: Readonly<Record<number, boolean>>) =>
+      cluster.waitForReachability(a, b, ports);
     await becomes({ 80: true, 81: true });
     ingress();
     await becomes({ 80: false, 81: false });
@@ -119,11 +120,11 @@ e2e(
     // The kernel tracks connections only while a rule requires conntrack.
     const ports = [{ protocol: 'UDP', port: 80 }];
     cluster.isolate('old', { policyTypes: ['Ingress'], ingress: [{ ports }] });
-    await cluster.becomes(a, old, { 80: true, 81: false });
+    await cluster.waitForReachability(a, old, { 80: true, 81: false });
     await cluster.detachOnly(old, 0);
     const successor = await cluster.addPod('successor', 0);
     assert.equal(successor.ip, old.ip);
-    await cluster.becomes(a, successor, { 80: true });
+    await cluster.waitForReachability(a, successor, { 80: true });
     const log = readFileSync(cluster.host(0).router?.logPath ?? '', 'utf8');
     assert.match(log, /flushed stale conntrack entries for reused addresses/);
   },
@@ -134,9 +135,9 @@ e2e('network policies stay enforced while a new router takes over', ['setpriv'],
   const host = cluster.host(0);
   await cluster.startRouter(0);
   const [a, b] = [await cluster.addPod('a', 0), await cluster.addPod('b', 0)];
-  await cluster.becomes(a, b, { 80: true });
+  await cluster.waitForReachability(a, b, { 80: true });
   cluster.isolate('b');
-  await cluster.becomes(a, b, { 80: false });
+  await cluster.waitForReachability(a, b, { 80: false });
   const old = host.router;
   const marks: number[] = [];
   let isOver = false;
@@ -161,5 +162,5 @@ e2e('network policies stay enforced while a new router takes over', ['setpriv'],
   t.diagnostic(`${marks.length} datagrams were dropped`);
   // The new router enables traffic for pods that are added later.
   const later = await cluster.addPod('later', 0);
-  await cluster.becomes(a, later, { 80: true });
+  await cluster.waitForReachability(a, later, { 80: true });
 });

@@ -9,10 +9,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Cluster } from '../../../policy/compiler/cluster.js';
-import { compile } from '../../../policy/compiler/compiler.js';
+import { ClusterState } from '../../../policy/compiler/cluster.js';
+import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { parsePod, parsePolicy } from '../../../policy/compiler/parse.js';
-import { OWN_ADDRESSES_TEST, renderAll, renderChange } from '../../../policy/compiler/render.js';
+import {
+  FIB_SUPPORT_PROBE,
+  renderRuleset,
+  renderRulesetChange,
+} from '../../../policy/compiler/render.js';
 import { Lab } from '../../support/lab/lab.js';
 import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
@@ -23,8 +27,8 @@ const PODS = { free: '10.32.1.1', guest: '10.32.1.2', shut: '10.32.1.3', silent:
 const LIMIT_MS = 20_000;
 const SETTLE_MS = 100;
 
-function isolated(): Cluster {
-  const cluster = new Cluster();
+function isolated(): ClusterState {
+  const cluster = new ClusterState();
   for (const [name, podIP] of Object.entries(PODS)) {
     const pod = parsePod({
       metadata: { namespace: 'x', name, labels: { app: name } },
@@ -51,7 +55,7 @@ function isolated(): Cluster {
 test('network policies apply to packets that IPVS forwards to local pods', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft') || !requireTool(t, 'socat')) return;
   const lab = Lab.forTest(t);
-  await lab.explain(t, async () => {
+  await lab.withLogsOnFailure(t, async () => {
     const bridges = new PolicyBridges(lab, 1);
     const homes = new Map(Object.values(PODS).map((ip) => [ip, bridges.addPod(ip, 0)]));
     await bridges.ready();
@@ -70,18 +74,18 @@ test('network policies apply to packets that IPVS forwards to local pods', async
     for (const home of homes.values()) {
       lab.nft(home, 'table ip seen { chain input { type filter hook input priority 0; }; }');
     }
-    const plain = compile(isolated(), 'n1', { allowMulticast: true });
-    bridges.nft(0, renderAll(plain));
+    const plain = compileNodeRuleset(isolated(), 'n1', { allowMulticast: true });
+    bridges.nft(0, renderRuleset(plain));
     await waitFor('a datagram', LIMIT_MS, () => arrives(PODS.free, PODS.shut));
 
     // Without `fib` support, the node's own packets are identified by having a socket, which the
     // test's packets also have.
     const bySockets = { ...plain, ownPackets: 'sockets' } as const;
-    bridges.nft(0, renderChange(plain, bySockets));
+    bridges.nft(0, renderRulesetChange(plain, bySockets));
     await waitFor('a datagram of the node', LIMIT_MS, () => arrives(NODE_IP, PODS.shut));
 
     const withIpvs = { ...plain, ownPackets: 'addresses' } as const;
-    bridges.nft(0, `${OWN_ADDRESSES_TEST}${renderChange(bySockets, withIpvs)}`);
+    bridges.nft(0, `${FIB_SUPPORT_PROBE}${renderRulesetChange(bySockets, withIpvs)}`);
     await waitFor('a datagram', LIMIT_MS, () => arrives(PODS.free, PODS.guest));
     assert.equal(await arrives(PODS.free, PODS.shut), false, 'ingress');
     assert.equal(await arrives(PODS.silent, PODS.guest), false, 'egress');

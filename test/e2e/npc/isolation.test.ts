@@ -9,11 +9,11 @@
  * delivered.
  */
 import assert from 'node:assert/strict';
-import { e2e, e2eOnBothPaths, e2eOnOneStage } from '../../support/e2e.js';
+import { e2e, e2eOnBothPaths, e2eWithSharedFixture } from '../../support/e2e.js';
 import { Workload } from '../../support/lab/workload.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';
-import { searchWays } from '../../support/policies/kernel/frame-search.js';
-import { PolicyRouters, type StagePod } from '../../support/policies/kernel/routers.js';
+import { fuzzPolicyBypass } from '../../support/policies/kernel/frame-search.js';
+import { PolicyRouters, type TestPod } from '../../support/policies/kernel/routers.js';
 import { searchSize } from '../../support/thoroughness.js';
 import {
   advertisement,
@@ -40,8 +40,8 @@ interface BypassAttempt {
   /**
    * Returns the destination address, if the attempt can also be made from an unprivileged socket.
    */
-  readonly datagramsTo?: (to: StagePod) => string;
-  readonly frame: (from: StagePod, to: StagePod, mark: number) => Uint8Array;
+  readonly datagramsTo?: (to: TestPod) => string;
+  readonly frame: (from: TestPod, to: TestPod, mark: number) => Uint8Array;
   /**
    * Whether a pod that is not isolated receives the frame. MLD reports are delivered only on the
    * sender's node.
@@ -49,12 +49,12 @@ interface BypassAttempt {
   readonly isAllowed: boolean | 'on its node';
 }
 
-const macs = (from: StagePod, to: StagePod) => ({ from: from.mac, to: to.mac });
+const macs = (from: TestPod, to: TestPod) => ({ from: from.mac, to: to.mac });
 
 /** Builds an IPv4 UDP frame between two pods, with optional header overrides. */
 function datagram(
-  from: StagePod,
-  to: StagePod,
+  from: TestPod,
+  to: TestPod,
   mark: number,
   other: { from?: string; to?: string; fromMac?: string; toMac?: string; tags?: number[] } = {},
 ): Uint8Array {
@@ -83,12 +83,12 @@ const BYPASS_ATTEMPTS: readonly BypassAttempt[] = [
   },
   ...[[0], [0, 0], [0, 10]].map((tags) => ({
     title: `priority tag ${tags.join(', ')}`,
-    frame: (from: StagePod, to: StagePod, mark: number) => datagram(from, to, mark, { tags }),
+    frame: (from: TestPod, to: TestPod, mark: number) => datagram(from, to, mark, { tags }),
     isAllowed: false,
   })),
   ...[[10], [10, 0], [10, 20]].map((tags) => ({
     title: `VLAN ${tags.join(', ')}`,
-    frame: (from: StagePod, to: StagePod, mark: number) => datagram(from, to, mark, { tags }),
+    frame: (from: TestPod, to: TestPod, mark: number) => datagram(from, to, mark, { tags }),
     isAllowed: true,
   })),
   {
@@ -98,8 +98,7 @@ const BYPASS_ATTEMPTS: readonly BypassAttempt[] = [
   },
   ...['10.36.77.77', '192.0.2.1', '0.0.0.0', '127.0.0.1'].map((source) => ({
     title: `source address ${source}`,
-    frame: (from: StagePod, to: StagePod, mark: number) =>
-      datagram(from, to, mark, { from: source }),
+    frame: (from: TestPod, to: TestPod, mark: number) => datagram(from, to, mark, { from: source }),
     isAllowed: false,
   })),
   {
@@ -120,7 +119,7 @@ const BYPASS_ATTEMPTS: readonly BypassAttempt[] = [
   ].map(([address = '', mac = '']) => ({
     title: address,
     datagramsTo: () => address,
-    frame: (from: StagePod, to: StagePod, mark: number) =>
+    frame: (from: TestPod, to: TestPod, mark: number) =>
       datagram(from, to, mark, { to: address, toMac: mac }),
     isAllowed: true,
   })),
@@ -136,7 +135,7 @@ const BYPASS_ATTEMPTS: readonly BypassAttempt[] = [
   },
   ...['ff02::16', ''].map((group) => ({
     title: `MLD report without a source to ${group || 'the pod'}`,
-    frame: (from: StagePod, to: StagePod, mark: number) => {
+    frame: (from: TestPod, to: TestPod, mark: number) => {
       const toMac = group === '' ? to.mac : '33:33:00:00:00:16';
       const ips = { from: '::', to: group || to.ipv6 };
       const report = Buffer.concat([Buffer.from([143, 0, 0, 0, 0, 0, 0, 0]), marked(mark)]);
@@ -156,11 +155,11 @@ const BYPASS_ATTEMPTS: readonly BypassAttempt[] = [
 /** Tries every bypass against each target, and returns a description of each unexpected result. */
 async function tryBypasses(
   cluster: PolicyRouters,
-  from: StagePod,
-  targets: readonly { readonly to: StagePod; readonly isIsolated: boolean }[],
-  carrier: { readonly from: StagePod; readonly to: readonly StagePod[] },
+  from: TestPod,
+  targets: readonly { readonly to: TestPod; readonly isIsolated: boolean }[],
+  carrier: { readonly from: TestPod; readonly to: readonly TestPod[] },
 ): Promise<string[]> {
-  const attempts: { title: string; mark: number; to: StagePod; expected: boolean }[] = [];
+  const attempts: { title: string; mark: number; to: TestPod; expected: boolean }[] = [];
   for (const attempt of BYPASS_ATTEMPTS) {
     for (const { to, isIsolated } of targets) {
       const isPossible =
@@ -210,7 +209,7 @@ e2eOnBothPaths(
     }
     await cluster.settled();
     const carrier = { from: mallory, to: friends };
-    const targets = (isIsolated: boolean, pods: readonly StagePod[]) =>
+    const targets = (isIsolated: boolean, pods: readonly TestPod[]) =>
       pods.map((to) => ({ to, isIsolated }));
     const all = [...targets(true, victims), ...targets(false, friends)];
     assert.deepEqual(await tryBypasses(cluster, mallory, all, carrier), []);
@@ -222,7 +221,7 @@ e2eOnBothPaths(
 // Run `npm run soak -- isolation --seed N` to try other frames.
 e2e('randomly generated frames cannot bypass a network policy', [], async (lab) => {
   const cluster = await PolicyRouters.start(lab);
-  const { arrived, faults } = await searchWays(cluster, { frames: SEARCHED_FRAMES, seed: 1 });
+  const { arrived, faults } = await fuzzPolicyBypass(cluster, { frames: SEARCHED_FRAMES, seed: 1 });
   assert.deepEqual(faults, []);
   assert.ok(arrived > 0);
 });
@@ -237,7 +236,7 @@ e2e(
     await cluster.startRouter(0);
     const mallory = await cluster.addPod('mallory', 0);
     const early = await cluster.addPod('early', 0);
-    const reaches = async (from: StagePod, to: StagePod): Promise<boolean> => {
+    const reaches = async (from: TestPod, to: TestPod): Promise<boolean> => {
       const [mark = 0, second = 0] = cluster.marks(2);
       await from.raw.frames([
         datagram(from, to, mark),
@@ -320,7 +319,7 @@ e2e("frames that exceed a port's rate limit are counted in the metrics", [], asy
   });
 });
 
-e2eOnOneStage(
+e2eWithSharedFixture(
   'network policies on a two-node cluster',
   async (lab) => {
     return await PolicyRouters.start(lab);
@@ -384,7 +383,11 @@ e2eOnOneStage(
       const [own, other] = [cluster.host(0), cluster.host(1)];
       const docker = lab.addNetns('container');
       lab.ip(own.netns, ['link add docker0 type bridge', 'addr add 172.17.0.1/16 dev docker0']);
-      lab.cable({ netns: own.netns, device: 'vdocker' }, { netns: docker, device: 'eth0' }, 1500);
+      lab.addVethPair(
+        { netns: own.netns, device: 'vdocker' },
+        { netns: docker, device: 'eth0' },
+        1500,
+      );
       lab.ip(own.netns, ['link set vdocker master docker0', 'link set docker0 up']);
       lab.ip(docker, ['addr add 172.17.0.2/16 dev eth0', 'route add default via 172.17.0.1']);
       const connects = async (netns: string, address: string, port: number): Promise<boolean> => {

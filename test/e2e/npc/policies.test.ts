@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { Compiler } from '../../../policy/compiler/compiler.js';
+import { PolicyCompiler } from '../../../policy/compiler/compiler.js';
 import { Lab } from '../../support/lab/lab.js';
 import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import {
@@ -38,13 +38,15 @@ async function runCases(
   let connections = 0;
   let steps = 0;
   for (const one of cases) {
-    let compilers: Compiler[] | undefined;
+    let compilers: PolicyCompiler[] | undefined;
     for (const { cluster, trips, title } of statesOf(one, nodeOf)) {
-      compilers ??= nodes.map((node) => new Compiler(cluster, node, { allowMulticast: true }));
+      compilers ??= nodes.map(
+        (node) => new PolicyCompiler(cluster, node, { allowMulticast: true }),
+      );
       for (const [index, compiler] of compilers.entries()) {
         const ruleset = compiler.compile();
         // Updates are also incremental between cases, which exercises large changes.
-        bridges.lay(index, ruleset);
+        bridges.applyRuleset(index, ruleset);
         // Occasional comparisons are enough, because stale rules would persist.
         if (steps % COMPARED_STEPS > 0) continue;
         assert.deepEqual(bridges.differences(index, ruleset), [], title);
@@ -62,7 +64,7 @@ for (const [index, [placement, nodeOf]] of placements.entries()) {
   test(`connections are allowed or denied as the network policy test vectors specify (${placement})`, async (t) => {
     if (!requireNetns(t) || !requireTool(t, 'nft')) return;
     const lab = Lab.forTest(t);
-    await lab.explain(t, async () => {
+    await lab.withLogsOnFailure(t, async () => {
       const nodes = NODES.slice(0, index + 1);
       const bridges = new PolicyBridges(lab, index === 0 ? 1 : 2);
       for (const ip of POD_IPS) {

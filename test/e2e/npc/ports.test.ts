@@ -11,13 +11,13 @@ import { parseMac } from '../../../core/mac.js';
 import {
   EMPTY_BRIDGE,
   type PortRules,
-  portRuleset,
+  renderPortRuleset,
 } from '../../../host/firewall/anti-spoofing-rules.js';
 import type { PortLimits } from '../../../host/firewall/traffic-limit.js';
-import { Cluster } from '../../../policy/compiler/cluster.js';
-import { compile } from '../../../policy/compiler/compiler.js';
+import { ClusterState } from '../../../policy/compiler/cluster.js';
+import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { parsePod, parsePolicy } from '../../../policy/compiler/parse.js';
-import { renderAll } from '../../../policy/compiler/render.js';
+import { renderRuleset } from '../../../policy/compiler/render.js';
 import { e2e } from '../../support/e2e.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { PodAgent } from '../../support/policies/kernel/agent.js';
@@ -98,7 +98,7 @@ class PortFixture {
       mac: parseMac(mac),
       addresses: [parseIp(ip)],
     }));
-    lab.nft(fixture.host, portRuleset({ ...NO_PORTS, ports: filed, isForPods }, limits));
+    lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, ports: filed, isForPods }, limits));
     const cluster = clusterOf(fixture.pods, policy);
     cluster.setPorts(
       ports.map((port) => ({
@@ -109,7 +109,10 @@ class PortFixture {
         linkLocal: parseIp(port.ipv6),
       })),
     );
-    lab.nft(fixture.host, renderAll(compile(cluster, NODE, { allowMulticast: false })));
+    lab.nft(
+      fixture.host,
+      renderRuleset(compileNodeRuleset(cluster, NODE, { allowMulticast: false })),
+    );
     return fixture;
   }
 
@@ -122,7 +125,7 @@ class PortFixture {
 
   #addPod(name: string, number: number, port = portOf(name)): Pod {
     const netns = this.#lab.addNetns(name);
-    this.#lab.cable({ netns, device: 'eth0' }, { netns: this.host, device: port }, 1376);
+    this.#lab.addVethPair({ netns, device: 'eth0' }, { netns: this.host, device: port }, 1376);
     const [ip, mac] = [`10.36.0.${number}`, `02:00:00:00:00:0${number}`];
     this.#lab.sysctl(netns, 'net/ipv6/conf/eth0/accept_dad', '0');
     this.#lab.ip(netns, [
@@ -164,8 +167,8 @@ class PortFixture {
  * Builds a cluster with these pods and a policy that selects `victim`. `spec` overrides fields of
  * the policy.
  */
-function clusterOf(pods: readonly Pick<Pod, 'name' | 'ip'>[], spec: object): Cluster {
-  const cluster = new Cluster();
+function clusterOf(pods: readonly Pick<Pod, 'name' | 'ip'>[], spec: object): ClusterState {
+  const cluster = new ClusterState();
   for (const { name, ip } of pods) {
     const parsed = parsePod({
       metadata: { name, namespace: 'x', uid: name, labels: { app: name } },
@@ -322,8 +325,8 @@ e2e('broadcasts from a VM or NIC port are rate-limited', [], async (lab) => {
   const fixture = await PortFixture.start(lab, false, limits);
   const [near] = fixture.pods;
   const machine = await fixture.addOverlay('tap9');
-  const bridge = { ...EMPTY_BRIDGE, otherPorts: ['tap9'] };
-  lab.nft(fixture.host, portRuleset({ ...NO_PORTS, bridge }, limits));
+  const bridge = { ...EMPTY_BRIDGE, externalPorts: ['tap9'] };
+  lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, bridge }, limits));
   const marks = Array.from({ length: 1000 }, () => fixture.mark());
   const macs = { from: machine.mac, to: BROADCAST };
   const frames = marks.map((mark) => ethernet(macs, 0x88b5, marked(mark)));
@@ -413,7 +416,7 @@ e2e(
     };
     assert.deepEqual(await arrivals(overlay), [false, false, false, true], 'of another host');
     assert.deepEqual(await arrivals(mallory), [false, false, false, true]);
-    lab.nft(fixture.host, portRuleset({ ...NO_PORTS, allowsRouters: true }));
+    lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, allowsRouters: true }));
     assert.deepEqual(await arrivals(mallory), [true, true, true, true]);
   },
 );
@@ -435,7 +438,7 @@ e2e('a router advertisement with a VLAN 0 tag is dropped', [], async (lab) => {
   assert.deepEqual(await arrivals(near.mac, 134), [false, false, false, true, true]);
   const { stdout } = await lab.exec(near.netns, ['ip', '-6', 'route', 'show', 'default']);
   assert.equal(stdout, '');
-  lab.nft(fixture.host, portRuleset({ ...NO_PORTS, allowsRouters: true }));
+  lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, allowsRouters: true }));
   assert.deepEqual(await arrivals(near.mac, 134), [true, true, true, true, true]);
 });
 
@@ -457,7 +460,7 @@ e2e(
       return fixture.arrivals(overlay, near, [{ mark, frames }]);
     };
     assert.deepEqual([await arrivals([]), await arrivals([0])], [[false], [false]]);
-    lab.nft(fixture.host, portRuleset({ ...NO_PORTS, allowsRouters: true }));
+    lab.nft(fixture.host, renderPortRuleset({ ...NO_PORTS, allowsRouters: true }));
     assert.deepEqual(await arrivals([0]), [true]);
   },
 );
@@ -485,13 +488,13 @@ e2e('port and policy rules load without /etc/protocols', ['unshare'], async (lab
       ['unshare', '-m', 'sh', '-c', `mount --bind /dev/null /etc/protocols && ${script}`],
       { input },
     );
-  const ports = await withoutNames('nft -f -', portRuleset(NO_PORTS));
+  const ports = await withoutNames('nft -f -', renderPortRuleset(NO_PORTS));
   assert.equal(ports.code, 0, ports.stderr);
   const cluster = clusterOf([{ name: 'victim', ip: '10.36.0.1' }], {
     ingress: [{ ports: [{ protocol: 'UDP' }, { protocol: 'TCP', port: 80 }] }],
   });
   cluster.setPorts([]);
-  const ruleset = compile(cluster, NODE, { allowMulticast: false });
-  const policies = await withoutNames('nft -f -', renderAll(ruleset));
+  const ruleset = compileNodeRuleset(cluster, NODE, { allowMulticast: false });
+  const policies = await withoutNames('nft -f -', renderRuleset(ruleset));
   assert.equal(policies.code, 0, policies.stderr);
 });

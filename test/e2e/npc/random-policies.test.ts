@@ -9,22 +9,22 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { compile } from '../../../policy/compiler/compiler.js';
+import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
 import { Lab } from '../../support/lab/lab.js';
-import { PolicyBridges, type Try } from '../../support/policies/kernel/bridges.js';
+import { type ConnectionAttempt, PolicyBridges } from '../../support/policies/kernel/bridges.js';
 import {
+  type AddressPlan,
+  arbitraryClusterModel,
   clusterFor,
-  type Places,
   PORTS,
   PROTOCOLS,
-  worldOf,
 } from '../../support/policies/model/clusters.js';
-import { allowed, type World } from '../../support/policies/model/specification.js';
+import { allowed, type ClusterModel } from '../../support/policies/model/specification.js';
 import { requireNetns, requireTool } from '../../support/requirements.js';
 import { searchSize } from '../../support/thoroughness.js';
 
 const PODS = 6;
-const PLACES: Places = {
+const PLACES: AddressPlan = {
   ips: Array.from({ length: PODS }, (_, index) => [`10.32.4.${index + 1}`, `fd00::4:${index + 1}`]),
   ranges: [
     ...['0.0.0.0/0', '10.0.0.0/8', '10.32.4.0/24', '10.32.4.0/29', '10.32.4.4/30'],
@@ -41,12 +41,12 @@ const NODES = ['n1', 'n2'];
 const nodeOf = (index: number): number => index % NODES.length;
 
 /** Marks only the last pod as finished, because more would leave too few pods to test. */
-function withOneFinished(world: World): World {
+function withOneFinished(world: ClusterModel): ClusterModel {
   const pods = world.pods.map((pod, index) => ({ ...pod, finished: index === PODS - 1 }));
   return { ...world, pods };
 }
 
-function triesOf(world: World): Try[] {
+function triesOf(world: ClusterModel): ConnectionAttempt[] {
   const pairs = [4, 6].flatMap((family) => {
     const own = world.pods.flatMap(({ ips }) =>
       ips.filter((ip) => ip.includes(':') === (family === 6)),
@@ -65,8 +65,10 @@ function triesOf(world: World): Try[] {
 }
 
 /** Returns random clusters in which the policies deny at least one connection. */
-function worldsWithDenials(seed: number): World[] {
-  const worlds = fc.sample(worldOf(PLACES), { seed, numRuns: CANDIDATES }).map(withOneFinished);
+function worldsWithDenials(seed: number): ClusterModel[] {
+  const worlds = fc
+    .sample(arbitraryClusterModel(PLACES), { seed, numRuns: CANDIDATES })
+    .map(withOneFinished);
   const withDenials = worlds.filter((world) => triesOf(world).some(({ expected }) => !expected));
   assert.ok(
     withDenials.length >= WORLDS_EACH,
@@ -78,7 +80,7 @@ function worldsWithDenials(seed: number): World[] {
 test('real connections match the reference model under random network policies', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const lab = Lab.forTest(t);
-  await lab.explain(t, async () => {
+  await lab.withLogsOnFailure(t, async () => {
     const bridges = new PolicyBridges(lab, 2);
     for (const [index, [ip = '', ipv6]] of PLACES.ips.entries()) {
       bridges.addPod(ip, nodeOf(index), ipv6);
@@ -92,8 +94,8 @@ test('real connections match the reference model under random network policies',
         const title = `seed ${seed}, world ${index}`;
         const cluster = clusterFor(world, (pod) => NODES[nodeOf(pod)] ?? '');
         for (const [at, node] of NODES.entries()) {
-          const ruleset = compile(cluster, node, { allowMulticast: true });
-          bridges.lay(at, ruleset);
+          const ruleset = compileNodeRuleset(cluster, node, { allowMulticast: true });
+          bridges.applyRuleset(at, ruleset);
           assert.deepEqual(bridges.differences(at, ruleset), [], title);
         }
         const tries = triesOf(world);

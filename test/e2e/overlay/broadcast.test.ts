@@ -6,7 +6,7 @@
  *   w5 ── [h5] ─┘
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -15,7 +15,7 @@ const COUNT = 50;
 e2eOnBothPaths('a broadcast reaches each of five hosts exactly once', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 5);
   await startMesh(hosts, { password: PASSWORD });
-  const workloads = await attachOneEach(hosts);
+  const workloads = await attachWorkloadPerHost(hosts);
   const [first, ...others] = workloads;
   for (const other of others) {
     await waitFor(`reply from ${other.label}`, 20_000, async () => first?.reaches(other.address));

@@ -7,7 +7,7 @@
  */
 import assert from 'node:assert/strict';
 import { aegisAead } from '../../../sys/crypto/aegis.js';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { sealedMtu } from '../../support/lab/underlay.js';
@@ -16,7 +16,7 @@ import { waitFor } from '../../support/wait.js';
 
 /** Waits for traffic and path MTU discovery, then returns the cipher that each host reports. */
 async function negotiatedCiphers(hosts: readonly [Host, Host]): Promise<(string | undefined)[]> {
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('answer', 5_000, () => w1.reaches(w2.address));
   const ciphers: (string | undefined)[] = [];
   for (const host of hosts) {

@@ -8,16 +8,16 @@ import assert from 'node:assert/strict';
 import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import {
   type Home,
-  hostsAtHome,
+  hostsBehindNat,
   mapPorts,
+  type NatType,
   restartRouter,
-  type Translation,
 } from '../../support/lab/homes.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { Workload } from '../../support/lab/workload.js';
 import { PingStream, pingArguments } from '../../support/traffic/ping-stream.js';
-import { patient, waitFor } from '../../support/wait.js';
+import { generousTimeoutMs, waitFor } from '../../support/wait.js';
 
 interface Fixture {
   readonly open: readonly [Host, Host];
@@ -27,10 +27,10 @@ interface Fixture {
 
 async function start(
   lab: Lab,
-  kinds: readonly [Translation, Translation],
+  kinds: readonly [NatType, NatType],
   prepare: (homes: readonly Home[]) => void = () => {},
 ): Promise<Fixture> {
-  const { open, homes } = hostsAtHome(lab, kinds);
+  const { open, homes } = hostsBehindNat(lab, kinds);
   prepare(homes);
   const [a, b] = homes as readonly [Home, Home];
   await startMesh(open, { password: PASSWORD });
@@ -105,7 +105,10 @@ e2e(
     await startMesh(open, { password: PASSWORD });
     await waitFor('relay', 30_000, async () => (await a.connections()).length > 0);
     stream.stop();
-    assert.ok(stream.longestPauseMs() < patient(2_000), `silent for ${stream.longestPauseMs()} ms`);
+    assert.ok(
+      stream.longestPauseMs() < generousTimeoutMs(2_000),
+      `silent for ${stream.longestPauseMs()} ms`,
+    );
   },
 );
 

@@ -10,18 +10,18 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { attachOneEach, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { Lab } from '../../support/lab/lab.js';
-import { badlyCabledHosts } from '../../support/lab/topologies.js';
+import { hostsOnLossyLink } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
 import { searchSize } from '../../support/thoroughness.js';
 import {
-  BAD_CABLE,
   CIPHERS,
   dataPlaneOf,
   ENGINES,
+  LOSSY_LINK_RATES,
   transfer,
   transferLimitMs,
 } from '../../support/traffic/transfers.js';
@@ -95,11 +95,11 @@ for (const { cipher, engine, sealed, args, seed } of PAIRS) {
     if (!requireTun(t) || !requireNetns(t)) return;
     if (!TOOLS.every((tool) => requireTool(t, tool))) return;
     const lab = Lab.forTest(t);
-    await lab.explain(t, async () => {
-      const hosts = await badlyCabledHosts(lab, { seed, ...BAD_CABLE });
+    await lab.withLogsOnFailure(t, async () => {
+      const hosts = await hostsOnLossyLink(lab, { seed, ...LOSSY_LINK_RATES });
       const password = sealed ? { password: PASSWORD } : {};
       await startMesh(hosts, { ...password, args });
-      const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+      const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
       for (const host of hosts) await checkEngine(host, engine);
       await exercise(t, w1, w2);
       for (const host of hosts) {

@@ -4,7 +4,7 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2          20% packet loss, then a 60 s partition
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2eOnEitherPath, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2eOnEitherPath, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
@@ -21,7 +21,7 @@ e2eOnEitherPath(
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
 
     for (const host of hosts) host.lose(20);

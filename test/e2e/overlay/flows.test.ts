@@ -5,7 +5,7 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
@@ -20,7 +20,7 @@ for (const password of [PASSWORD, '']) {
     const [h1, h2] = hosts;
     const args = ['--sample-flows'];
     await startMesh(hosts, { args, ...(password === '' ? {} : { password }) });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('answer', 5_000, () => w1.reaches(w2.address));
     const ping = ['ping', '-n', '-i', '0.05', '-s', `${PING_BYTES}`, w2.address];
     lab.start(w1.netns, ping, { label: 'ping' });

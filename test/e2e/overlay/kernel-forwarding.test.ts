@@ -5,12 +5,12 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { LOOK_MS } from '../../../fastdp/kernel/answer-watch.js';
-import { attachOneEach, e2e, startMesh, waitFullMesh } from '../../support/e2e.js';
+import { COUNTER_POLL_MS } from '../../../fastdp/kernel/reply-monitor.js';
+import { attachWorkloadPerHost, e2e, startMesh, waitFullMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
-import { usualUnderlay } from '../../support/lab/underlay.js';
+import { defaultUnderlay } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
@@ -24,11 +24,11 @@ async function waitOverlays(a: Host, b: Host, name: string): Promise<void> {
 
 async function twoHosts(
   lab: Lab,
-  underlay = usualUnderlay(),
+  underlay = defaultUnderlay(),
 ): Promise<[Host, Host, Workload, Workload]> {
   const hosts = switchedHosts(lab, 2, { underlay }).hosts as [Host, Host];
   await startMesh(hosts);
-  const workloads = (await attachOneEach(hosts)) as [Workload, Workload];
+  const workloads = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitOverlays(...hosts, 'fastdp');
   await waitFor('first answer', 5_000, () => workloads[0].reaches(workloads[1].address));
   return [...hosts, ...workloads];
@@ -101,7 +101,7 @@ e2e(
     );
     // Let h1 acknowledge h2's last frame at its next poll. If that acknowledgement were dropped, h2
     // would detect the failure first.
-    await holdFor(3 * LOOK_MS);
+    await holdFor(3 * COUNTER_POLL_MS);
     // Block VXLAN in one direction only.
     const fault =
       'add table inet no_vxlan; add chain inet no_vxlan in { type filter hook input priority 0; }';
@@ -139,7 +139,7 @@ e2e('hosts with and without fastdp interoperate in one network', [], async (lab)
   await waitOverlays(h1, h2, 'fastdp');
   assert.match(await statusLine(h1, h3), /sleeve .*\(no fastdp: the peer does not support it\)$/);
   assert.match(await statusLine(h4, h3), /sleeve .*\(no fastdp: disabled by --no-fastdp\)$/);
-  const workloads = await attachOneEach(hosts);
+  const workloads = await attachWorkloadPerHost(hosts);
   const pairs = workloads.flatMap((from) =>
     workloads.filter((to) => to !== from).map((to) => [from, to] as const),
   );

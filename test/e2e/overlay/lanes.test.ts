@@ -159,7 +159,7 @@ e2e(
     const streams = await startStreams(plugWorkload(h1, 1), plugWorkload(h2, 2));
     const plane = async () => (await h2.report()).WeaveNet?.DataPlane;
     // Expect one rekey in the main data plane and one in the lane.
-    await waitFor('new keys', 20_000, async () => ((await plane())?.KeyChanges ?? 0) >= 2);
+    await waitFor('new keys', 20_000, async () => ((await plane())?.Rekeys ?? 0) >= 2);
     await waitSpread(h2, 1);
     await streams.moved();
     await waitLanes([h1, h2], 1);

@@ -7,10 +7,10 @@
  * @tools iperf3
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
-import { BAD_CABLE, routedHosts, switchedHosts } from '../../support/lab/topologies.js';
+import { LOSSY_LINK_SCRIPT, routedHosts, switchedHosts } from '../../support/lab/topologies.js';
 import { agentIn, type Workload } from '../../support/lab/workload.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -25,7 +25,7 @@ function overlayMtu(host: Host): () => Promise<number> {
 e2eOnBothPaths('the overlay carries jumbo frames over a 9000-byte underlay', [], async (lab) => {
   const { hosts } = switchedHosts(lab, 2, { mtu: 9000 });
   await startMesh(hosts, { password: PASSWORD, args: ['--mtu', '8900'] });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   const mtu = overlayMtu(w1.host);
   await waitFor('overlay MTU above 8900', 20_000, async () => (await mtu()) >= 8900);
   assert.ok((await mtu()) <= 9000);
@@ -43,7 +43,7 @@ e2eOnBothPaths(
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2, { mtu: 1280, underlay: '6' });
     await startMesh(hosts, { password: PASSWORD });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
     const mtu = overlayMtu(w1.host);
     await waitFor('known MTU', 20_000, async () => (await mtu()) > 0);
@@ -92,7 +92,7 @@ e2eOnBothPaths(
 
 async function shrinkUnderLoad(lab: Lab, hosts: Host[], shrink: () => void): Promise<void> {
   await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
   const mtu = overlayMtu(w1.host);
   await waitFor('overlay MTU of the wide path', 20_000, async () => {
@@ -136,7 +136,7 @@ e2eOnBothPaths(
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2);
     await startMesh(hosts, { password: PASSWORD, args: ['--mtu', '8900'] });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
     await waitFor('known MTU', 20_000, async () => (await overlayMtu(w1.host)()) > 0);
     for (const { netns } of [w1, w2]) {
@@ -162,7 +162,7 @@ e2eOnBothPaths(
 async function attachVm(host: Host, name: string, cidr: string): Promise<string> {
   const { lab } = host;
   const netns = lab.addNetns(name);
-  const argv = [process.execPath, BAD_CABLE, host.netns, netns, name, '1', '0', '0', '0'];
+  const argv = [process.execPath, LOSSY_LINK_SCRIPT, host.netns, netns, name, '1', '0', '0', '0'];
   lab.start(host.netns, argv, { label: name });
   await waitFor('its card', 10_000, async () => {
     return (await lab.exec(netns, ['ip', 'link', 'show', name])).code === 0;

@@ -7,12 +7,18 @@
  *   w5 ── [h5] ─┘
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
+import {
+  attachWorkloadPerHost,
+  e2e,
+  e2eOnBothPaths,
+  PASSWORD,
+  startMesh,
+} from '../../support/e2e.js';
 import { fasterClock } from '../../support/fakes/fast-clock.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { agentIn, type Workload } from '../../support/lab/workload.js';
-import type { Listened } from '../../support/traffic/group-stream.js';
+import type { MulticastStats } from '../../support/traffic/group-stream.js';
 import { holdFor, underLoad, waitFor } from '../../support/wait.js';
 
 const PORT = 5001;
@@ -47,7 +53,7 @@ async function measureJoinAndLeave(group: string, workloads: readonly Workload[]
   const isQuiet = async (): Promise<boolean> =>
     (await rates(hosts.slice(1))).every((bytes) => bytes < QUIET_BYTES);
   await waitFor('silence without listeners', SETTLED_MS, isQuiet);
-  const listening = listener.agentResult<Listened>(
+  const listening = listener.agentResult<MulticastStats>(
     ...[120_000, 'listen', group, `${PORT}`, `${LISTENING_MS}`],
   );
   await holdFor(LISTENING_MS / 2);
@@ -73,7 +79,7 @@ e2eOnBothPaths(
   async (lab, t) => {
     const { hosts } = switchedHosts(lab, 5);
     await startMesh(hosts, { password: PASSWORD });
-    const workloads = await attachOneEach(hosts);
+    const workloads = await attachWorkloadPerHost(hosts);
     t.diagnostic(await measureJoinAndLeave('239.1.2.3', workloads));
     t.diagnostic(await measureJoinAndLeave('ff15::42', workloads));
     // Link-local groups need no membership report, and are still flooded.
@@ -97,7 +103,7 @@ e2e(
   async (lab) => {
     const { hosts } = switchedHosts(lab, 2);
     await startMesh(hosts, { password: PASSWORD, env: fasterClock(RATE) });
-    const [sender, listener] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [sender, listener] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     const [, host] = hosts as [Host, Host];
     await host.weaveOk('expose', '10.40.1.2/16');
     lab.ip(host.netns, ['route add 224.0.0.0/4 dev weave']);
@@ -107,8 +113,8 @@ e2e(
     await holdFor(2_000);
     const forMs = `${(MINUTES * 60_000) / RATE}`;
     const heard = await Promise.all([
-      listener.agentResult<Listened>(120_000, 'listen', groups[0], `${PORT}`, forMs),
-      agentIn<Listened>(host.netns, 120_000, 'listen', groups[1], `${PORT}`, forMs),
+      listener.agentResult<MulticastStats>(120_000, 'listen', groups[0], `${PORT}`, forMs),
+      agentIn<MulticastStats>(host.netns, 120_000, 'listen', groups[1], `${PORT}`, forMs),
     ]);
     for (const stream of streams) stream.kill('SIGKILL');
     for (const { datagrams, longestSilenceMs } of heard) {

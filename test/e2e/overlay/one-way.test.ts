@@ -5,7 +5,13 @@
  *   [h1] ── switch ── [h2]        h2 drops inbound UDP, either from the start or later
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
+import {
+  attachWorkloadPerHost,
+  e2e,
+  PASSWORD,
+  startMesh,
+  waitFullMesh,
+} from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { nftMatch } from '../../support/lab/underlay.js';
@@ -63,7 +69,7 @@ e2e('a connection with one-way UDP is shown as pending, with the reason', [], as
   await waitFullMesh(hosts);
   assert.doesNotMatch(await h2.weaveOk('status', 'connections'), /UDP datagram/);
 
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('answer', 5_000, () => w1.reaches(w2.address));
   denyUdp(h2);
   await waitBothPending(h1, h2);
@@ -79,7 +85,7 @@ e2e(
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload, Workload];
     await waitFor('answer', 5_000, () => w1.reaches(w2.address));
     denyUdp(h2, h1);
     assert.equal(await w1.reaches(w2.address), false);

@@ -1,7 +1,7 @@
 /** Runs the scenarios of paths.test.ts with kernel forwarding. */
 import { BROKEN_PATHS, prepareHosts } from '../../support/broken-paths.js';
-import { e2eOnOneStage } from '../../support/e2e.js';
+import { e2eWithSharedFixture } from '../../support/e2e.js';
 
-e2eOnOneStage('traffic fails over when a path breaks', prepareHosts, BROKEN_PATHS, {
+e2eWithSharedFixture('traffic fails over when a path breaks', prepareHosts, BROKEN_PATHS, {
   isInKernel: true,
 });

@@ -2,6 +2,6 @@
  * Tests that traffic fails over within two seconds when a path breaks. See support/broken-paths.ts.
  */
 import { BROKEN_PATHS, prepareHosts } from '../../support/broken-paths.js';
-import { e2eOnOneStage } from '../../support/e2e.js';
+import { e2eWithSharedFixture } from '../../support/e2e.js';
 
-e2eOnOneStage('traffic fails over when a path breaks', prepareHosts, BROKEN_PATHS);
+e2eWithSharedFixture('traffic fails over when a path breaks', prepareHosts, BROKEN_PATHS);

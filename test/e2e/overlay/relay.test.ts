@@ -5,10 +5,10 @@
  *   w1 ── [h1] ── gateway (NAT) ── [h2] ── w2
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
-import { FAR, underlayAddresses, usualUnderlay } from '../../support/lab/underlay.js';
+import { defaultUnderlay, FAR, underlayAddresses } from '../../support/lab/underlay.js';
 import type { Workload } from '../../support/lab/workload.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { waitFor } from '../../support/wait.js';
@@ -35,7 +35,7 @@ e2eOnBothPaths(
     await h3.startRouter({ password: PASSWORD, peers: [h2.address] });
     await h1.waitEstablished(h2);
     await h3.waitEstablished(h2);
-    const [w1, w2, w3] = (await attachOneEach(hosts)) as [Workload, Workload, Workload];
+    const [w1, w2, w3] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload, Workload];
     await waitFor('answer through the middle', 20_000, () => w1.reaches(w3.address));
     for (const [from, to] of [[w1, w3] as const, [w3, w1] as const, [w2, w3] as const]) {
       const pinged = await from.ping(to.address, { count: 10 });
@@ -57,9 +57,9 @@ e2eOnBothPaths('a host behind NAT can send and receive overlay traffic', [], asy
   await h1.waitEstablished(h2);
   const inbound = await h2.waitEstablished(h1);
   // h2 sees the gateway's address and a translated port.
-  const [gateway] = underlayAddresses(254, usualUnderlay(), FAR);
+  const [gateway] = underlayAddresses(254, defaultUnderlay(), FAR);
   assert.match(inbound.Address, new RegExp(`^\\[?${gateway}\\]?:4\\d{4}$`));
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('answer', 5_000, () => w2.reaches(w1.address));
   for (const [from, to] of [[w1, w2] as const, [w2, w1] as const]) {
     const pinged = await from.ping(to.address, { count: 10 });

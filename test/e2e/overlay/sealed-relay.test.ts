@@ -6,7 +6,7 @@
  * @tools tcpdump
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e, PASSWORD } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -24,7 +24,7 @@ async function capture(lab: Lab, lastArgs: readonly string[], verdict: string): 
   await h3.startRouter({ password: PASSWORD, args, peers: [h2.address] });
   await h1.waitEstablished(h2);
   await h3.waitEstablished(h2);
-  const [w1, , w3] = (await attachOneEach([h1, h2, h3])) as [Workload, Workload, Workload];
+  const [w1, , w3] = (await attachWorkloadPerHost([h1, h2, h3])) as [Workload, Workload, Workload];
   await waitFor('answer through the middle', 20_000, () => w1.reaches(w3.address));
   await waitTrace([h1, h3], verdict);
   return await countMarkers(h2, w1, w3);

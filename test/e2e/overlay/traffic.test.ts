@@ -6,7 +6,7 @@
  * @tools socat tcpdump
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
@@ -21,7 +21,7 @@ const TRANSFER_LIMIT_MS = 300_000;
 async function twoWorkloads(lab: Lab): Promise<[Workload, Workload]> {
   const { hosts } = switchedHosts(lab, 2);
   await startMesh(hosts, { password: PASSWORD });
-  return (await attachOneEach(hosts)) as [Workload, Workload];
+  return (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
 }
 
 e2eOnBothPaths(

@@ -12,7 +12,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
-import { allocate, allocateLate } from '../../support/lab/ipam.js';
+import { allocate, startAllocation } from '../../support/lab/ipam.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
@@ -156,7 +156,7 @@ e2e(
     await triggerAlerts({
       WeaveNoNewAddresses: async () => {
         // h3 has no quorum, so it cannot initialise the IPAM ring.
-        void allocateLate(h3, 'early');
+        void startAllocation(h3, 'early');
         await fires('WeaveNoNewAddresses', at(h3));
       },
       WeaveWarning: async () => {

@@ -4,7 +4,7 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2          both hosts are also exposed on the overlay
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { type Host, routerWithoutIpv6 } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
@@ -18,7 +18,7 @@ e2e('weave attach and weave detach add and remove individual addresses', [], asy
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1] = hosts;
   await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
 
   assert.equal(await h1.weaveOk('attach', '10.41.0.1/24', w1.netns), '10.41.0.1\n');
@@ -40,7 +40,7 @@ e2e('an address that moves to another host becomes reachable there', [], async (
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
   await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
   await h2.weaveOk('detach', w2.cidr, w2.netns);
   // Same address, new MAC, announced by gratuitous ARP.
@@ -55,7 +55,7 @@ e2e('weave expose and weave hide work on a host without IPv6', ['unshare'], asyn
   }).hosts as [Host, Host];
   const [h1, h2] = hosts;
   await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   const hostReaches = async (host: Host, address: string): Promise<boolean> =>
     (await lab.exec(host.netns, ['ping', '-n', '-c', '1', '-W', '1', address])).code === 0;
   assert.equal(await hostReaches(h1, w2.address), false, 'not before expose');

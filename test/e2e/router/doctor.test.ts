@@ -9,7 +9,7 @@ import assert from 'node:assert/strict';
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Finding } from '../../../api/findings.js';
-import { attachOneEach, e2e, PASSWORD } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterOptions, WEAVE } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { sealedMtu } from '../../support/lab/underlay.js';
@@ -86,7 +86,7 @@ e2e('weave doctor reports a port conflict, a small path MTU and packet loss', []
   const repaired = await h2.weave('doctor');
   assert.doesNotMatch(repaired.stdout, /larger than the path MTU/);
   // Loss is measured only on connections that carry traffic.
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });
   h1.lose(30);
   await expectFault(h2, /% packet loss/, new RegExp(`weave ping ${h1.address} --sweep`));

@@ -6,10 +6,10 @@
  */
 import assert from 'node:assert/strict';
 import type { Overview } from '../../../api/overview.js';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { ContainerRuntime } from '../../support/fakes/container-runtime.js';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
-import { hostsAtHome, type Translation } from '../../support/lab/homes.js';
+import { hostsBehindNat, type NatType } from '../../support/lab/homes.js';
 import type { Host } from '../../support/lab/host.js';
 import { KubeNode } from '../../support/lab/kube-node.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -27,8 +27,8 @@ type Topology = (lab: Lab) => Promise<readonly Host[]>;
 
 const secret = { password: PASSWORD };
 
-async function behindNats(lab: Lab, kinds: readonly Translation[], how: string) {
-  const { open, homes } = hostsAtHome(lab, kinds);
+async function behindNats(lab: Lab, kinds: readonly NatType[], how: string) {
+  const { open, homes } = hostsBehindNat(lab, kinds);
   await startMesh(open, secret);
   const peers = open.map(({ address }) => address);
   const [a, b] = homes.map(({ host }) => host) as [Host, Host];
@@ -52,7 +52,7 @@ const TOPOLOGIES: Readonly<Record<string, Topology>> = {
     h1.block(h3);
     h3.block(h1);
     for (const host of hosts) await host.startRouter({ ...secret, peers: [hosts[1].address] });
-    const [from, , to] = await attachOneEach(hosts);
+    const [from, , to] = await attachWorkloadPerHost(hosts);
     await waitFor('relay', DEADLINE_MS, () => (from as Workload).reaches((to as Workload).address));
     return hosts;
   },

@@ -10,7 +10,7 @@ import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { mkdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
@@ -33,7 +33,7 @@ e2e('the router works with a warning when /proc/sys is read-only', ['unshare'], 
   const kinds = [withReadOnlySysctls, ownRouter];
   const hosts = switchedHosts(lab, 2, { kinds }).hosts as [Host, Host];
   await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('first answer', DEADLINE_MS, () => w1.reaches(w2.address));
   const status = await hosts[0].weaveOk('status');
   assert.match(status, /Warning: failed to set sysctls \(EROFS\): .*base_reachable_time/);

@@ -13,7 +13,7 @@ import { e2e } from '../../support/e2e.js';
 import { addressOf, CniRuntime } from '../../support/lab/cni.js';
 import type { Host, RouterKind } from '../../support/lab/host.js';
 import { ownRouter, WEAVER } from '../../support/lab/host.js';
-import { ownedOn } from '../../support/lab/ipam.js';
+import { getAddressOwners } from '../../support/lab/ipam.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { inOuterNetwork } from '../../support/outer-network.js';
 import { requireTool } from '../../support/requirements.js';
@@ -153,14 +153,14 @@ e2e('the standalone weave-net CNI executable works on x64 and arm64', [], async 
   await h1.startRouter({ args: ARGS });
   const added = await runtime.ok('ADD', pod);
   await runtime.ok('CHECK', pod, { prevResult: added });
-  assert.ok((await ownedOn(h1)).has(addressOf(added)));
+  assert.ok((await getAddressOwners(h1)).has(addressOf(added)));
   await runtime.ok('DEL', pod);
-  assert.ok(!(await ownedOn(h1)).has(addressOf(added)));
+  assert.ok(!(await getAddressOwners(h1)).has(addressOf(added)));
   if (requireArm64(t)) {
     const other = new CniRuntime(h1, [...ON_ARM64, program('arm64')]);
     const pod2 = other.pod('p2');
     const address = addressOf(await other.ok('ADD', pod2));
-    assert.ok((await ownedOn(h1)).has(address));
+    assert.ok((await getAddressOwners(h1)).has(address));
     await other.ok('DEL', pod2);
   }
   // When invoked as weave-ipam, the plugin allocates addresses without creating an interface.

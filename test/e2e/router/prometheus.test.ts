@@ -9,7 +9,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachOneEach, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
@@ -35,7 +35,7 @@ e2e(
     const [h1] = hosts;
     const args = ['--metrics-addr', ':6781', '--ipalloc-range', '10.40.0.0/16'];
     await startMesh(hosts, { password: PASSWORD, args });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     const targets = hosts.map((host) => host.at(6781));
     const config = {
       global: { scrape_interval: '1s' },

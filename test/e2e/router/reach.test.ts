@@ -4,7 +4,13 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
+import {
+  attachWorkloadPerHost,
+  e2e,
+  e2eOnBothPaths,
+  PASSWORD,
+  startMesh,
+} from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { sealedMtu } from '../../support/lab/underlay.js';
@@ -20,7 +26,7 @@ e2eOnBothPaths(
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     await waitFor('first answer', 10_000, () => w1.reaches(w2.address));
     const toHost = await h1.weaveOk('ping', 'host2', '--interval', '0.05');
     assert.match(toHost, /^host2: (NOT )?encrypted, (sleeve|fastdp)/);
@@ -56,7 +62,7 @@ e2e('weave ping and weave report reveal an MTU black hole and packet loss', [], 
   assert.equal(silent.code, 1);
   assert.match(silent.stdout, /100 % loss\nno reply from the host; run 'weave doctor'/);
   h2.heal();
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   // Loss is measured only on connections that carry traffic.
   lab.start(w1.netns, ['ping', '-i', '0.05', w2.address], { label: 'ping' });
   h2.lose(40);

@@ -4,6 +4,6 @@
  *
  * @tools busybox iptables ufw
  */
-import { playRemedies } from '../../support/remedies.js';
+import { testSuggestedFixes } from '../../support/remedies.js';
 
-playRemedies(true);
+testSuggestedFixes(true);

@@ -3,7 +3,7 @@
  * is down, and leaves everything else intact.
  */
 import assert from 'node:assert/strict';
-import { attachOneEach, e2e } from '../../support/e2e.js';
+import { attachWorkloadPerHost, e2e } from '../../support/e2e.js';
 import { type Host, WEAVE } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import type { Workload } from '../../support/lab/workload.js';
@@ -29,7 +29,7 @@ e2e(
       (await lab.exec(host.netns, ['nft', 'list', 'ruleset'])).stdout;
     const before = await ruleset();
     await host.startRouter();
-    const [w1] = (await attachOneEach([host])) as [Workload];
+    const [w1] = (await attachWorkloadPerHost([host])) as [Workload];
     await host.weaveOk('expose', '10.40.1.1/16');
     assert.match(await ruleset(), /10\.40\.0\.0\/16 accept/);
     await host.stopRouter('SIGKILL');

@@ -5,7 +5,13 @@
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
-import { attachOneEach, e2e, e2eOnEitherPath, PASSWORD, startMesh } from '../../support/e2e.js';
+import {
+  attachWorkloadPerHost,
+  e2e,
+  e2eOnEitherPath,
+  PASSWORD,
+  startMesh,
+} from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import { Workload } from '../../support/lab/workload.js';
@@ -23,7 +29,7 @@ e2eOnEitherPath('traffic resumes after the restart of a killed router', [], asyn
   const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
   const [h1, h2] = hosts;
   await startMesh(hosts, { password: PASSWORD });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('first answer', 5_000, () => w1.reaches(w2.address));
   // Kill the listener first, then the dialler.
   for (const [killed, peers] of [[h1, []] as const, [h2, [h1.address]] as const]) {
@@ -41,7 +47,7 @@ e2eOnEitherPath('traffic resumes after the restart of a killed router', [], asyn
 e2e('the router exits with status 0 on SIGTERM, and local traffic continues', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];
   await h1.startRouter({ password: PASSWORD });
-  const [w1] = (await attachOneEach([h1])) as [Workload];
+  const [w1] = (await attachWorkloadPerHost([h1])) as [Workload];
   const near = await Workload.attach(h1, 'near', '10.40.0.9/16');
   await waitFor('answer on the same host', 5_000, () => w1.reaches(near.address));
   const log = h1.router?.logPath ?? '';

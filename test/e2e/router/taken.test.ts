@@ -11,7 +11,10 @@ import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, symlinkSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { StateFile } from '../../../api/host-resources.js';
-import { OFFERS, type Offer } from '../../../core/io/optional-listeners.js';
+import {
+  OPTIONAL_LISTENERS,
+  type OptionalListenerName,
+} from '../../../core/io/optional-listeners.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import { FakeEngine } from '../../support/fakes/engine.js';
 import { asService } from '../../support/lab/as-service.js';
@@ -49,7 +52,7 @@ e2e(
     // The proxy fails because it depends on the plugin. The policy metrics port is tested in
     // test/e2e/kubernetes/node.test.ts.
     const others = { discovery: 6785, proxy: '', 'npc-metrics-addr': '' };
-    const all: Record<Offer, unknown> = { ...ports, ...sockets, ...others };
+    const all: Record<OptionalListenerName, unknown> = { ...ports, ...sockets, ...others };
     const taken = [Object.values(ports), [6785], Object.values(sockets)];
     const argv = [process.execPath, '-e', SILENT, JSON.stringify(taken)];
     const program = lab.start(h1.netns, argv, { label: 'another program' });
@@ -63,11 +66,13 @@ e2e(
     ];
     h1.spawnRouter({ password: PASSWORD, args });
     await waitFor('the start', DEADLINE_MS, () => /ready$/m.test(logOf(h1)));
-    const missing = (Object.keys(all) as Offer[]).filter((option) => option !== 'npc-metrics-addr');
+    const missing = (Object.keys(all) as OptionalListenerName[]).filter(
+      (option) => option !== 'npc-metrics-addr',
+    );
     for (const option of missing) {
       assert.match(
         logOf(h1),
-        new RegExp(`failed to start the ${OFFERS[option]}: .*--${option}`),
+        new RegExp(`failed to start the ${OPTIONAL_LISTENERS[option]}: .*--${option}`),
         option,
       );
     }

@@ -6,7 +6,13 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { attachOneEach, e2e, e2eOnEitherPath, PASSWORD, startMesh } from '../../support/e2e.js';
+import {
+  attachWorkloadPerHost,
+  e2e,
+  e2eOnEitherPath,
+  PASSWORD,
+  startMesh,
+} from '../../support/e2e.js';
 import { fasterClock } from '../../support/fakes/fast-clock.js';
 import type { Host } from '../../support/lab/host.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -34,7 +40,7 @@ e2eOnEitherPath(
     const hosts = switchedHosts(lab, 2).hosts as [Host, Host];
     const [h1, h2] = hosts;
     await startMesh(hosts, { password: PASSWORD });
-    const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+    const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
     const near = await Workload.attach(h1, 'near', '10.40.0.9/16');
     await waitFor('first answer', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
     const before = await deviceNumbers(h1);
@@ -79,7 +85,7 @@ e2e('--take-over is aborted if the new router has the wrong password or port', [
   const [h1, h2] = hosts;
   const args = ['--ipalloc-range=10.40.0.0/16', '--no-expose'];
   await startMesh(hosts, { password: PASSWORD, args });
-  const [w1, w2] = (await attachOneEach(hosts)) as [Workload, Workload];
+  const [w1, w2] = (await attachWorkloadPerHost(hosts)) as [Workload, Workload];
   await waitFor('first answer', RESUME_LIMIT_MS, () => w1.reaches(w2.address));
   const ping = startPing(w1, w2.address, 'ping-wrong');
   const right = h1.router;

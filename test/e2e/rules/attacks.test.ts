@@ -7,7 +7,7 @@
  * @tools dhcp-clients iptables
  */
 import assert from 'node:assert/strict';
-import { e2eOnOneStage, PASSWORD } from '../../support/e2e.js';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
@@ -22,7 +22,7 @@ import {
   Protocol,
   udp,
 } from '../../support/traffic/frames.js';
-import { Station } from '../../support/traffic/station.js';
+import { NamespaceSockets } from '../../support/traffic/station.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const DB = 5432;
@@ -69,13 +69,13 @@ async function passes(from: Member, to: Member, port = DB): Promise<void> {
   await holdFor(200);
 }
 
-const intrusions = ({ heard }: Station): string[] =>
+const intrusions = ({ heard }: NamespaceSockets): string[] =>
   [...heard].filter((text) => !text.startsWith('allowed'));
 
-const isRefused = (from: Station, to: string, port: number): Promise<boolean> =>
+const isRefused = (from: NamespaceSockets, to: string, port: number): Promise<boolean> =>
   waitFor(`refusal of ${to}`, 10_000, async () => !(await from.reaches(to, port)));
 
-e2eOnOneStage<Fixture>(
+e2eWithSharedFixture<Fixture>(
   'allow rules cannot be bypassed',
   async (lab) => {
     const hosts = switchedHosts(lab, 3).hosts as [Host, Host, Host];
@@ -172,7 +172,7 @@ e2eOnOneStage<Fixture>(
     ) => {
       const [, , { netns }] = hosts;
       const outside = lab.addNetns('outside');
-      lab.cable({ netns, device: 'lan' }, { netns: outside, device: 'eth0' }, 1500);
+      lab.addVethPair({ netns, device: 'lan' }, { netns: outside, device: 'eth0' }, 1500);
       lab.ip(netns, ['link set lan address 02:00:00:00:00:09', 'addr add 172.30.0.1/24 dev lan']);
       for (const key of ['all', 'lan']) lab.sysctl(netns, `net/ipv4/conf/${key}/rp_filter`, '0');
       const forged = frame(
@@ -181,7 +181,7 @@ e2eOnOneStage<Fixture>(
         [999, DB],
         'routed',
       );
-      new Station(lab, outside, [], 'eth0').sendFrame(forged);
+      new NamespaceSockets(lab, outside, [], 'eth0').sendFrame(forged);
       await passes(web, db);
       assert.deepEqual(intrusions(db), []);
     },
@@ -310,7 +310,7 @@ e2eOnOneStage<Fixture>(
       await changeRule(h1, 'backup db');
       await changeRule(h1, 'web backup');
       const machine = new VirtualMachine(h3, 'vm', 1);
-      const listener = new Station(lab, machine.netns, [DB], 'eth0');
+      const listener = new NamespaceSockets(lab, machine.netns, [DB], 'eth0');
       const all = Array.from({ length: 254 }, (_, at) => `10.36.0.${at + 1}`);
       lab.ip(
         attackers[2].netns,
@@ -322,7 +322,7 @@ e2eOnOneStage<Fixture>(
       await waitFor(
         'its address',
         30_000,
-        async () => (await machine.ask('udhcpc', 'backup', 5000)) !== null,
+        async () => (await machine.requestLease('udhcpc', 'backup', 5000)) !== null,
       ).finally(() => clearInterval(fire));
       const address = (await machine.address()) as string;
       await waitFor('web at the machine', 10_000, () => web.reaches(address, DB));

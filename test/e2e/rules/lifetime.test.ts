@@ -15,7 +15,7 @@ import { VirtualMachine } from '../../support/lab/virtual-machine.js';
 import { runSync } from '../../support/shell.js';
 import { searchSize } from '../../support/thoroughness.js';
 import { BROADCAST } from '../../support/traffic/frames.js';
-import { Station } from '../../support/traffic/station.js';
+import { NamespaceSockets } from '../../support/traffic/station.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const DB = '10.36.0.77';
@@ -38,8 +38,8 @@ function startFlood(senders: readonly Member[], targets: readonly string[]): () 
 }
 
 const waitForDelivery = (
-  from: Station,
-  to: Station,
+  from: NamespaceSockets,
+  to: NamespaceSockets,
   address: string,
   text: string,
 ): Promise<boolean> =>
@@ -58,7 +58,7 @@ e2e(
     const web = await Member.attach(h1, ['web']);
     const [far, beside] = [await Member.attach(h1, ['evil']), await Member.attach(h2, ['evil'])];
     const netns = lab.addNetns('db');
-    const db = new Station(lab, netns, [PORT]);
+    const db = new NamespaceSockets(lab, netns, [PORT]);
     const host = Member.of(h2, [PORT]);
     const start = () => h2.weaveOk('attach', `${DB}/24`, '--name', 'db', netns);
     let stopFlood = startFlood([far, beside], [DB, host.ipv4]);
@@ -151,7 +151,7 @@ e2e('allow rules apply to a VM that starts while the router is down', [], async 
   await startNamed([host]);
   const [web, attacker] = [await Member.attach(host, ['web']), await Member.attach(host, ['evil'])];
   const machine = new VirtualMachine(host, 'vm', 1);
-  const db = new Station(lab, machine.netns, [PORT], 'eth0');
+  const db = new NamespaceSockets(lab, machine.netns, [PORT], 'eth0');
   const configure = () => lab.ip(machine.netns, [`addr add ${DB}/24 dev eth0`]);
   configure();
   await waitFor('its address in the list', 10_000, async () => {

@@ -10,11 +10,11 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import fc from 'fast-check';
 import { cidrContains, type Ip, parseCidr } from '../../../core/ip.js';
-import { defaultIpv6Range, Ipv6Twins } from '../../../core/ipv6-twins.js';
-import { Cluster } from '../../../policy/compiler/cluster.js';
-import { compile } from '../../../policy/compiler/compiler.js';
-import { passes } from '../../../policy/compiler/model.js';
-import type { Peer, Protocol, Selector } from '../../../policy/compiler/objects.js';
+import { defaultIpv6Range, Ipv6Mapping } from '../../../core/ipv6-mapping.js';
+import { ClusterState } from '../../../policy/compiler/cluster.js';
+import { compileNodeRuleset } from '../../../policy/compiler/compiler.js';
+import { isConnectionAllowed } from '../../../policy/compiler/model.js';
+import type { LabelSelector, PolicyPeer, Protocol } from '../../../policy/compiler/objects.js';
 import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
@@ -25,7 +25,7 @@ import { holdFor, waitFor } from '../../support/wait.js';
 const PORTS = [80, 85];
 const NAMES = ['web', 'db', 'app', 'shop', 'cache', 'host1', 'host3', 'nothing'];
 const NETWORKS = ['10.36.0.0/26', '10.36.0.128/25', '10.36.0.0/30'];
-const DERIVED_IPV6 = new Ipv6Twins(defaultIpv6Range(parseCidr('10.36.0.0/24')));
+const DERIVED_IPV6 = new Ipv6Mapping(defaultIpv6Range(parseCidr('10.36.0.0/24')));
 const PORT_TEXTS = {
   '': null,
   ':80': ['TCP', 80, 80],
@@ -46,15 +46,15 @@ const textOf = ({ from, to, ports }: Rule): string => `${from} ${to}${ports}`;
 
 type Named = readonly [names: readonly string[], member: Member];
 
-const called = (key: string): Selector => ({
+const called = (key: string): LabelSelector => ({
   key,
   requirements: [{ key, operator: 'Exists', values: [] }],
 });
 
-function peersOf(from: string): Peer[] | null {
+function peersOf(from: string): PolicyPeer[] | null {
   if (from === 'any') return null;
   if (!from.includes('/')) return [{ kind: 'pods', namespaces: null, pods: called(from) }];
-  return DERIVED_IPV6.complete([parseCidr(from)]).map((cidr) => ({
+  return DERIVED_IPV6.withDerived([parseCidr(from)]).map((cidr) => ({
     kind: 'block',
     cidr,
     except: [],
@@ -66,7 +66,7 @@ function peersOf(from: string): Peer[] | null {
  * becomes a policy.
  */
 function modelOf(members: readonly Named[], rules: readonly Rule[]) {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   const ports = members.map(([, { ipv4, ipv6, linkLocal }], at) => ({
     name: `${at}`,
     pod: `${at}`,
@@ -104,7 +104,7 @@ function modelOf(members: readonly Named[], rules: readonly Rule[]) {
       egress: null,
     });
   }
-  return compile(cluster, 'all', { allowMulticast: true });
+  return compileNodeRuleset(cluster, 'all', { allowMulticast: true });
 }
 
 /**
@@ -189,7 +189,7 @@ e2eOnEitherPath(
       for (const text of before) if (!texts.includes(text)) await changeRule(host, text, 'remove');
       before = texts;
       const model = modelOf(members, rules);
-      const expected = probes.map((trial) => passes(model, 'ingress', trial));
+      const expected = probes.map((trial) => isConnectionAllowed(model, 'ingress', trial));
       refused += expected.filter((isAllowed) => !isAllowed).length;
       await waitFor(`agreement on ${texts.join(', ')}`, 10_000, async () => {
         assert.deepEqual((await probe(expected)).slice(0, 10), []);

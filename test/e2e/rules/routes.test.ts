@@ -11,7 +11,7 @@ import type { Host } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
 import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
-import { Station } from '../../support/traffic/station.js';
+import { NamespaceSockets } from '../../support/traffic/station.js';
 import { waitFor } from '../../support/wait.js';
 
 const LAN = '192.168.1.0/24';
@@ -19,19 +19,19 @@ const PRINTER = '192.168.1.9';
 const IPP = 631;
 
 /** Creates a LAN attached to these hosts, with a printer that has no route to the overlay. */
-function printerBehind(lab: Lab, label: string, hosts: readonly Host[]): Station {
+function printerBehind(lab: Lab, label: string, hosts: readonly Host[]): NamespaceSockets {
   const netns = lab.addNetns(label);
   lab.ip(netns, ['link add lan type bridge', `addr add ${PRINTER}/24 dev lan`, 'link set lan up']);
   for (const host of hosts) {
-    lab.cable({ netns, device: host.label }, { netns: host.netns, device: 'lan' }, 1500);
+    lab.addVethPair({ netns, device: host.label }, { netns: host.netns, device: 'lan' }, 1500);
     lab.ip(netns, [`link set ${host.label} master lan`]);
     lab.ip(host.netns, [`addr add 192.168.1.${host.label.slice(1)}/24 dev lan`]);
   }
-  return new Station(lab, netns, [IPP], 'lan');
+  return new NamespaceSockets(lab, netns, [IPP], 'lan');
 }
 
 /** Sends data to the printer, and returns the source address that it saw. */
-async function print(from: Station, printer: Station): Promise<string> {
+async function print(from: NamespaceSockets, printer: NamespaceSockets): Promise<string> {
   await waitFor('the printer', 20_000, () => from.reaches(PRINTER, IPP));
   const socket = from.connect(PRINTER, IPP);
   const count = printer.accepted.length;
@@ -112,7 +112,10 @@ e2e(
     const network = h1.address.replace(/\d+$/, '0/24');
     const neighbour =
       /via (\S+)/.exec((await lab.exec(h1.netns, ['ip', 'route'])).stdout)?.[1] ?? '';
-    const [router, far] = [new Station(lab, gatewayNetns, [IPP], 'left'), Member.of(h2, [22])];
+    const [router, far] = [
+      new NamespaceSockets(lab, gatewayNetns, [IPP], 'left'),
+      Member.of(h2, [22]),
+    ];
     await h1.weaveOk('route', 'add', network);
     await waitFor('a call from the gateway', 10_000, async () => {
       await far.reaches(neighbour, IPP);

@@ -9,9 +9,9 @@ import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
 import {
   AddressReclaim,
   type AddressReclaimAction,
-  type StoredRecord,
+  type StoredClusterRecord,
 } from '../../../kubernetes/node/address-reclaim.js';
-import { readRecord } from '../../../kubernetes/node/cluster-record.js';
+import { decodeClusterRecord } from '../../../kubernetes/node/cluster-record.js';
 import type { IpamHost } from './ipam-host.js';
 import type { IpamWorld } from './ipam-world.js';
 import type { SeededRandom } from './seeded-random.js';
@@ -33,7 +33,7 @@ export class ClusterWorld {
   readonly #agents = new Map<IpamHost, Agent>();
   readonly nodes = new Set<string>();
   #nodesVersion = 0;
-  #record: StoredRecord | null = null;
+  #record: StoredClusterRecord | null = null;
   #recordVersion = 0;
   /** Fraction of API requests that fail, either before or after taking effect. */
   failures = 0;
@@ -47,7 +47,7 @@ export class ClusterWorld {
   }
 
   get peers(): readonly string[] {
-    return readRecord(this.#record?.annotations ?? {}).peers.map(({ peer }) => peer);
+    return decodeClusterRecord(this.#record?.annotations ?? {}).peers.map(({ peer }) => peer);
   }
 
   /** Formats the cluster state for debugging a failed seed. */

@@ -3,13 +3,13 @@ import { concatBytes, fromHex } from '../../../core/bytes.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import type { Random } from '../../../core/random.js';
 import {
+  type CloseReason,
   Connection,
   type ConnectionOptions,
-  type Introduction,
-  type LeaveReason,
   type LocalIdentity,
+  type PeerHandshakeInfo,
 } from '../../../mesh/peer/connection.js';
-import type { KeyAction } from '../../../mesh/peer/rekeying.js';
+import type { RekeyAction } from '../../../mesh/peer/rekeying.js';
 import { ScriptedRandom } from '../../support/fakes/scripted-random.js';
 import { membersOf } from '../../support/members.js';
 
@@ -20,7 +20,7 @@ const ALPHA: LocalIdentity = {
   shortId: 291,
 };
 
-export interface RigOptions extends Partial<ConnectionOptions> {
+export interface ConnectionRigOptions extends Partial<ConnectionOptions> {
   readonly connectionId?: bigint;
   readonly privateKey?: string;
   /** Network password, used to build the handshake credentials. Defaults to no password. */
@@ -42,13 +42,13 @@ export class ConnectionRig {
   readonly writes: Uint8Array[] = [];
   readonly messages: ReceivedMessage[] = [];
   /** The rekey actions emitted for overlays. */
-  readonly keys: KeyAction[] = [];
-  introduction: Introduction | null = null;
-  reason: LeaveReason | null = null;
+  readonly keys: RekeyAction[] = [];
+  introduction: PeerHandshakeInfo | null = null;
+  reason: CloseReason | null = null;
   nowMs = 0;
   readonly #autoAdmit: boolean;
 
-  constructor(options: RigOptions = {}) {
+  constructor(options: ConnectionRigOptions = {}) {
     const { connectionId = 1n, privateKey = '11'.repeat(32), autoAdmit = true } = options;
     const { password = null, random, ...rest } = options;
     const identity = options.identity ?? ALPHA;
@@ -60,7 +60,7 @@ export class ConnectionRig {
         remoteAddr: '192.0.2.2:6783',
         localAddr: '192.0.2.1:40000',
         identity,
-        doorkeeper: membersOf(identity.name, password),
+        credentials: membersOf(identity.name, password),
         minVersion: 1,
         maxVersion: 2,
         trustsRemote: false,
@@ -85,7 +85,7 @@ export class ConnectionRig {
   feed(bytes: Uint8Array): this {
     this.connection.handleBytes(bytes, this.nowMs);
     this.collect();
-    if (this.#autoAdmit && this.connection.holding) {
+    if (this.#autoAdmit && this.connection.isAwaitingAdmission) {
       this.connection.admit(this.nowMs);
       this.collect();
     }

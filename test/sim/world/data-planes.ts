@@ -7,7 +7,7 @@ import type { AeadCiphers, Secretbox } from '../../../core/crypto/datagram-ciphe
 import { secretboxOpen, secretboxSeal } from '../../../core/crypto/nacl.js';
 import { type Endpoint, type Family, formatEndpoint, type Ip, parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { SocketAddress, type Way } from '../../../core/socket-address.js';
+import { SocketAddress, type UnderlayPath } from '../../../core/socket-address.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
 import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
 import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/port-interfaces.js';
@@ -36,7 +36,7 @@ export const plainSecretbox: Secretbox = {
 
 export interface SentDatagram {
   readonly bytes: Uint8Array;
-  readonly way: Way;
+  readonly way: UnderlayPath;
   readonly df: boolean;
   readonly connId: number;
   /** ID shared by the datagrams of one GSO batch, or 0 for a datagram sent on its own. */
@@ -72,7 +72,13 @@ export class FakeDatagrams implements DatagramPort {
     return this.#region;
   }
 
-  commit(bytes: number, segmentBytes: number, way: Way, df: boolean, connId: number): void {
+  commit(
+    bytes: number,
+    segmentBytes: number,
+    way: UnderlayPath,
+    df: boolean,
+    connId: number,
+  ): void {
     const region = this.arena.slice(this.#region, this.#region + bytes);
     this.#next = this.#region + bytes;
     const group = bytes > segmentBytes ? ++this.#groups : 0;
@@ -106,7 +112,7 @@ export class FakeTap implements TapPort {
   }
 }
 
-export interface Node {
+export interface DataPlaneNode {
   readonly name: PeerName;
   readonly ip: Ip;
   readonly ipv6: Ip;
@@ -121,11 +127,14 @@ export interface Node {
 }
 
 interface Connection {
-  readonly ends: readonly [{ node: Node; connId: number }, { node: Node; connId: number }];
+  readonly ends: readonly [
+    { node: DataPlaneNode; connId: number },
+    { node: DataPlaneNode; connId: number },
+  ];
 }
 
 /** Properties of the simulated network between the nodes. */
-export interface Underlay {
+export interface UnderlayConditions {
   /**
    * Path MTU known to the kernel, in bytes. Sending a larger packet with DF set fails with
    * EMSGSIZE.
@@ -151,13 +160,13 @@ export const PORT = 6783;
 const IPV6_FRAGMENT_BYTES = 1280;
 export const UID = 0xfedc_ba98_7654_3210n;
 
-export class Network {
+export class DataPlaneNetwork {
   /** Event log for golden transcripts. Each line has the time, the node's letter and the event. */
   readonly journal: string[] = [];
-  readonly nodes: Node[] = [];
+  readonly nodes: DataPlaneNode[] = [];
   /** Address family for new connections. */
   family: Family = 4;
-  readonly underlay: Underlay = {
+  readonly underlay: UnderlayConditions = {
     systemMtu: 1500,
     realMtu: 1500,
     loss: 0,
@@ -166,7 +175,7 @@ export class Network {
     translate: (ip, port) => ({ ip, port }),
   };
   /** Called when a node needs an end-to-end key for relayed frames to or from the peer. */
-  onPairWanted: (node: Node, peer: PeerName) => void = () => {};
+  onPairWanted: (node: DataPlaneNode, peer: PeerName) => void = () => {};
   /** Cache of sender addresses. Like the real socket, the network reuses one object per address. */
   readonly #senders = new Map<string, SocketAddress>();
   readonly #connections: Connection[] = [];
@@ -175,13 +184,17 @@ export class Network {
   #nextConnId = 1;
   #inBrokenGroup = false;
   /** The batch in flight, to which further datagrams of the same batch are appended. */
-  #arriving: { from: Node; group: number; parts: Uint8Array[] } | null = null;
+  #arriving: { from: DataPlaneNode; group: number; parts: Uint8Array[] } | null = null;
 
   get nowMs(): number {
     return this.#events.nowMs;
   }
 
-  addNode(name: number, { lane = 0 } = {}, ciphers: AeadCiphers = { aead, aegis: aead }): Node {
+  addNode(
+    name: number,
+    { lane = 0 } = {},
+    ciphers: AeadCiphers = { aead, aegis: aead },
+  ): DataPlaneNode {
     const datagrams = new FakeDatagrams();
     const tap = new FakeTap();
     const localPeer = name as PeerName;
@@ -190,7 +203,7 @@ export class Network {
       // By default, AES-GCM stands in for AEGIS because libaegis may not be installed.
       { datagrams, tap, secretbox: plainSecretbox, ...ciphers },
     );
-    const node: Node = {
+    const node: DataPlaneNode = {
       name: localPeer,
       ip: parseIp(`198.51.100.${name & 0xff}`),
       ipv6: parseIp(`2001:db8::${(name & 0xff).toString(16)}`),
@@ -212,8 +225,8 @@ export class Network {
    * Connects two nodes, with `a` as the initiator. Returns the connection IDs at `a` and at `b`.
    */
   connect(
-    a: Node,
-    b: Node,
+    a: DataPlaneNode,
+    b: DataPlaneNode,
     sessionKey: Uint8Array | null,
     cipher: DataCipher = sessionKey === null ? 'none' : 'nacl',
   ): [number, number] {
@@ -263,7 +276,7 @@ export class Network {
   }
 
   /** Injects a batch of frames from the node's workload and returns the result for each frame. */
-  capture(node: Node, ...frames: readonly Uint8Array[]): number[] {
+  capture(node: DataPlaneNode, ...frames: readonly Uint8Array[]): number[] {
     const reasons = frames.map((frame) =>
       node.plane.handleFrame(frame, 0, frame.length, this.nowMs),
     );
@@ -273,7 +286,7 @@ export class Network {
   }
 
   /** Simulates an end-to-end key exchange started by `asking`, with a 2 ms round trip. */
-  agree(asking: Node, other: Node, key: Uint8Array, epoch: number): void {
+  agree(asking: DataPlaneNode, other: DataPlaneNode, key: Uint8Array, epoch: number): void {
     const agreed = { cipher: 'aes-256-gcm', key, epoch } as const;
     this.#events.after(1, () => {
       other.plane.setPairKey(asking.name, { ...agreed, isReady: false }, this.nowMs);
@@ -304,11 +317,11 @@ export class Network {
   }
 
   /** Delivers an arbitrary datagram to the node from the given source address. */
-  inject(node: Node, bytes: Uint8Array, ip: Ip, port = PORT): void {
+  inject(node: DataPlaneNode, bytes: Uint8Array, ip: Ip, port = PORT): void {
     this.#deliver(node, [bytes], { ip, port });
   }
 
-  drops(node: Node): Record<string, number> {
+  drops(node: DataPlaneNode): Record<string, number> {
     const { drops } = node.plane.status(this.nowMs);
     return Object.fromEntries(Object.entries(drops).filter(([, count]) => count > 0));
   }
@@ -321,7 +334,7 @@ export class Network {
     return next;
   }
 
-  #send(from: Node, datagram: SentDatagram): SendFailure | null {
+  #send(from: DataPlaneNode, datagram: SentDatagram): SendFailure | null {
     const { systemMtu, realMtu, loss, dropsFragments, translate } = this.underlay;
     const { remote, source } = datagram.way;
     const packetBytes = datagram.bytes.length + OUTER_HEADER_BYTES[remote.family];
@@ -355,7 +368,7 @@ export class Network {
   }
 
   /** Delivers a batch of datagrams in one buffer, as the kernel does with UDP_GRO. */
-  #deliver(to: Node, parts: readonly Uint8Array[], seen: Endpoint): void {
+  #deliver(to: DataPlaneNode, parts: readonly Uint8Array[], seen: Endpoint): void {
     const key = formatEndpoint(seen);
     const from = this.#senders.get(key) ?? SocketAddress.of(seen);
     this.#senders.set(key, from);
@@ -366,7 +379,7 @@ export class Network {
     for (const [i, part] of parts.entries()) buffer.set(part, 5 + i * stride);
     const lastBytes = parts.at(-1)?.length ?? 0;
     const bytes = stride * (parts.length - 1) + lastBytes;
-    const opened = parts.length === 1 ? null : to.plane.openGroup(buffer, 5, bytes, stride).slice();
+    const opened = parts.length === 1 ? null : to.plane.openBatch(buffer, 5, bytes, stride).slice();
     for (const [i, part] of parts.entries()) {
       const at = 5 + i * stride;
       to.plane.handleDatagram(buffer, at, part.length, from, this.nowMs, opened?.[i]);
@@ -409,7 +422,7 @@ export class Network {
     });
   }
 
-  #note(node: Node, text: string): void {
+  #note(node: DataPlaneNode, text: string): void {
     this.journal.push(`${this.nowMs} ${'abcdefgh'[this.nodes.indexOf(node)]} ${text}`);
   }
 }
@@ -418,7 +431,7 @@ export class Network {
  * Computes a peer's forwarding tables from a list of links, using the algorithm in section 7 of
  * docs/reference/wire-protocol.md.
  */
-export function routesOf(
+export function computeForwardingTables(
   self: PeerName,
   all: readonly PeerName[],
   links: readonly (readonly [PeerName, PeerName])[],
@@ -465,15 +478,15 @@ export function routesOf(
  * @param sealing Nodes that know each other's keys and so encrypt relayed frames end to end.
  */
 export function setRoutes(
-  network: Network,
-  links: readonly (readonly [Node, Node])[],
-  sealing: readonly Node[] = [],
+  network: DataPlaneNetwork,
+  links: readonly (readonly [DataPlaneNode, DataPlaneNode])[],
+  sealing: readonly DataPlaneNode[] = [],
 ): void {
   const names = network.nodes.map((node) => node.name);
   const pairs = links.map(([a, b]) => [a.name, b.name] as const);
   for (const node of network.nodes) {
-    const tables = routesOf(node.name, names, pairs);
-    const isBehindRelay = ({ name }: Node): boolean =>
+    const tables = computeForwardingTables(node.name, names, pairs);
+    const isBehindRelay = ({ name }: DataPlaneNode): boolean =>
       sealing.includes(node) && (tables.unicast.get(name) ?? name) !== name;
     const sealed = new Set(sealing.filter(isBehindRelay).map(({ name }) => name));
     node.plane.setForwarding({ ...tables, sealed });

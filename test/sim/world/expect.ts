@@ -5,7 +5,7 @@ import type { SimNetwork } from './sim-network.js';
 import type { SimNode } from './sim-node.js';
 
 /** Formats a router's view of the topology as a string for comparison. */
-export function viewOf(node: SimNode): string {
+export function formatTopologyView(node: SimNode): string {
   const entries = [...node.mesh.topology.peers.values()].sort((a, b) => a.name - b.name);
   const lines = entries.map(({ name, uid, version, shortId, nickname, connections }) => {
     const links = [...connections.values()]
@@ -38,10 +38,10 @@ export function isConverged(nodes: readonly SimNode[]): boolean {
   // Compare versions first, because formatting the full topology is slow.
   if (!nodes.every((node) => hasSameVersions(node, first))) return false;
   const names = new Set(nodes.map(({ name }) => name));
-  const view = viewOf(first);
+  const view = formatTopologyView(first);
   return nodes.every((node) => {
     const { peers } = node.mesh.topology;
-    if (peers.size !== names.size || viewOf(node) !== view) return false;
+    if (peers.size !== names.size || formatTopologyView(node) !== view) return false;
     const { unicast } = node.mesh.routes;
     return unicast.size === names.size - 1 && [...unicast.keys()].every((name) => names.has(name));
   });
@@ -82,15 +82,15 @@ function broadcastDeliveries(
 }
 
 /** Asserts that a broadcast frame from any node reaches every other node exactly once. */
-export function assertExactlyOnce(network: SimNetwork, nodes: readonly SimNode[]): void {
+export function assertBroadcastsArriveOnce(network: SimNetwork, nodes: readonly SimNode[]): void {
   // Wait until the topology is stable. Routes are recalculated shortly after it converges, and a
   // peer may still be redialling.
   let view: string;
   do {
     converge(network, nodes, 600_000);
-    view = viewOf(nodes[0] as SimNode);
+    view = formatTopologyView(nodes[0] as SimNode);
     network.run(1_500);
-  } while (!isConverged(nodes) || viewOf(nodes[0] as SimNode) !== view);
+  } while (!isConverged(nodes) || formatTopologyView(nodes[0] as SimNode) !== view);
   for (const source of nodes) {
     const deliveries = broadcastDeliveries(nodes, source);
     for (const node of nodes) {

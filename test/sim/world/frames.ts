@@ -9,7 +9,7 @@ import { writeU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
 export const MAC_A = 0x0200_0000_0001;
 export const MAC_B = 0x0200_0000_0002;
 export const MAC_C = 0x0200_0000_0003;
-export const MAC_ALL = 0xffff_ffff_ffff;
+export const MAC_BROADCAST = 0xffff_ffff_ffff;
 
 export function ethernet(
   type: number,
@@ -25,7 +25,7 @@ export function ethernet(
   return frame;
 }
 
-export function tagged(tags: number, type: number, payload: Uint8Array): Uint8Array {
+export function vlanTaggedFrame(tags: number, type: number, payload: Uint8Array): Uint8Array {
   let body = payload;
   let outer = type;
   for (let i = 0; i < tags; i++) {

@@ -25,7 +25,7 @@ interface Contact {
   readonly knownDuplicates: Map<Ipv4, number>;
 }
 
-export class Contacts {
+export class IpamInvariantChecker {
   readonly #contacts = new Map<string, Contact>();
   readonly #ids = new Map<IpamHost, number>();
   readonly #isLegacy: (name: PeerName) => boolean;
@@ -38,7 +38,7 @@ export class Contacts {
    * Updates the set of connected pairs. Call this whenever a host starts or stops, or reachability
    * changes.
    */
-  update(hosts: readonly IpamHost[], nowMs: number, inContact: InContact): void {
+  update(hosts: readonly IpamHost[], nowMs: number, inContact: ReachabilityCheck): void {
     const current = new Set<string>();
     for (const [i, a] of hosts.entries()) {
       for (const b of hosts.slice(i + 1)) {
@@ -85,7 +85,7 @@ export class Contacts {
       // Hosts with different allocation ranges do not merge their rings, so skip the overlap check
       // for them.
       const isOneRange = formatCidr(seenByA.universe) === formatCidr(seenByB.universe);
-      const isSettled = isOneRange && seenByA.held === null && seenByB.held === null;
+      const isSettled = isOneRange && seenByA.pauseReason === null && seenByB.pauseReason === null;
       if (isSettled && legacyHosts.length === 0) checkRanges(a, seenByA, b, seenByB);
       for (const address of a.workloads.keys()) {
         if (!b.workloads.has(address)) continue;
@@ -108,7 +108,7 @@ export class Contacts {
   }
 }
 
-export type InContact = (a: IpamHost, b: IpamHost) => boolean;
+export type ReachabilityCheck = (a: IpamHost, b: IpamHost) => boolean;
 
 const isShown = (status: IpamStatus, address: Ipv4, other: IpamHost): boolean =>
   status.duplicates.some((d) => d.cidr.address === address && d.peer === other.name);

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { formatIpv4 } from '../../../core/ipv4.js';
-import { adviceOf } from '../../support/ipam-advice.js';
+import { ipamCheckLines } from '../../support/ipam-advice.js';
 import type { IpamWorld } from './ipam-world.js';
 
 const MINUTE = 60_000;
@@ -14,7 +14,7 @@ const CONCURRENT_REQUESTS = 6;
 /** Returns whether all running hosts have the same ring and every owner in it is running. */
 function isSettled(world: IpamWorld): boolean {
   const views = world.up.map((host) => {
-    const { entries, held, stranded, duplicates } = host.status();
+    const { entries, pauseReason: held, stranded, duplicates } = host.status();
     const waiting = stranded.length - duplicates.length;
     const ring = entries.map(({ token, peer }) => `${token} ${peer}`);
     return `${ring.join()} ${held} ${waiting > 0}`;
@@ -27,8 +27,8 @@ function isSettled(world: IpamWorld): boolean {
 }
 
 /** Lets the network converge, then allocates every address to prove that none was leaked. */
-export function expectNothingLost(world: IpamWorld): void {
-  expectRest(world);
+export function expectNoLeakedAddresses(world: IpamWorld): void {
+  expectIpamConverged(world);
   expectAllUsable(world);
 }
 
@@ -36,7 +36,7 @@ export function expectNothingLost(world: IpamWorld): void {
  * Heals the network, restarts stopped hosts and removes dead ones. Throws unless all hosts then
  * converge on one ring.
  */
-export function expectRest(world: IpamWorld): void {
+export function expectIpamConverged(world: IpamWorld): void {
   world.loss = 0;
   for (const host of world.hosts) host.crashAfter = null;
   world.heal();
@@ -56,7 +56,7 @@ export function expectRest(world: IpamWorld): void {
   }
   if (!isSettled(world)) {
     const seen = world.up.map(
-      (host) => `host${host.name}: ${adviceOf(host.allocator, world.nowMs)}`,
+      (host) => `host${host.name}: ${ipamCheckLines(host.allocator, world.nowMs)}`,
     );
     throw new Error(`does not come to rest: ${seen.join(' | ')}`);
   }
@@ -84,6 +84,8 @@ function expectAllUsable(world: IpamWorld): void {
     const isUsed = world.up.some(({ workloads }) => workloads.has(address as never));
     if (!isUsed) unused.push(formatIpv4(address as never));
   }
-  const seen = world.up.map((host) => `host${host.name}: ${adviceOf(host.allocator, world.nowMs)}`);
+  const seen = world.up.map(
+    (host) => `host${host.name}: ${ipamCheckLines(host.allocator, world.nowMs)}`,
+  );
   assert.deepEqual(unused, [], `lost addresses; ${seen.slice(0, 3).join(' | ')}`);
 }

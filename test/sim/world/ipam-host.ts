@@ -7,18 +7,18 @@ import { type Cidr, formatIpv4, type Ipv4 } from '../../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type {
+  ExistingAllocation,
   IpamAction,
   IpamChange,
   IpamInit,
   IpamMeshView,
   IpamSnapshot,
   IpamStatus,
-  PreClaim,
   RequestId,
-  StrandedStatus,
+  StrandedAddressStatus,
 } from '../../../ipam/interfaces.js';
-import type { SignaturesModules } from '../../../ipam/peers/signatures.js';
-import { type AddressRange, contains } from '../../../ipam/space/range.js';
+import type { SignaturesDeps } from '../../../ipam/peers/signatures.js';
+import { type AddressRange, rangeContains } from '../../../ipam/space/range.js';
 import type { IpamTuning } from '../../../ipam/tuning.js';
 import { showBytes } from '../../support/golden.js';
 import type { SeededRandom } from './seeded-random.js';
@@ -31,7 +31,7 @@ export interface IpamHostOptions {
   readonly tuning: IpamTuning;
 }
 
-export interface IpamHostModules extends SignaturesModules {
+export interface IpamHostDeps extends SignaturesDeps {
   readonly random: SeededRandom;
   readonly mesh: IpamMeshView;
   readonly nowMs: () => number;
@@ -77,15 +77,15 @@ export class IpamHost {
    * Called after joining a network, with the local addresses that other hosts own. See
    * arrival-gate.ts.
    */
-  onArrived: (strays: readonly StrandedStatus[]) => void = () => {};
+  onArrived: (strays: readonly StrandedAddressStatus[]) => void = () => {};
   readonly #options: IpamHostOptions;
-  readonly #modules: IpamHostModules;
+  readonly #deps: IpamHostDeps;
   #nextIdent = 1;
 
-  constructor(options: IpamHostOptions, modules: IpamHostModules) {
+  constructor(options: IpamHostOptions, deps: IpamHostDeps) {
     this.name = options.name;
     this.#options = options;
-    this.#modules = modules;
+    this.#deps = deps;
   }
 
   get isUp(): boolean {
@@ -95,7 +95,7 @@ export class IpamHost {
   start(): void {
     this.starts += 1;
     const { name, universe, init, reclaimAfterMs, tuning } = this.#options;
-    const { random, mesh, nowMs, keys, isSigned } = this.#modules;
+    const { random, mesh, nowMs, keys, isSigned } = this.#deps;
     this.allocator = new Allocator(
       {
         localPeer: name,
@@ -111,7 +111,7 @@ export class IpamHost {
     );
     const { prefixLength } = universe;
     const inUse = [...this.workloads.values()].map(
-      ({ ident, address }): PreClaim => ({
+      ({ ident, address }): ExistingAllocation => ({
         ident,
         cidr: { address, prefixLength },
         watched: true,
@@ -143,7 +143,7 @@ export class IpamHost {
 
   allocate(ident = `${this.name}-${this.#nextIdent++}`): void {
     const request = { ident, subnet: null, watched: true };
-    const id = this.allocator?.allocate(request, this.#modules.nowMs());
+    const id = this.allocator?.allocate(request, this.#deps.nowMs());
     if (id !== undefined) this.waiting.set(id, ident);
     this.drain();
   }
@@ -152,14 +152,14 @@ export class IpamHost {
     const { prefixLength } = this.#options.universe;
     const cidr = { address, prefixLength };
     const request = { ident, cidr, watched: true, optimistic };
-    const id = this.allocator?.claim(request, this.#modules.nowMs());
+    const id = this.allocator?.claim(request, this.#deps.nowMs());
     if (id !== undefined) this.waiting.set(id, `${ident} ${address}`);
     this.drain();
   }
 
   release(workload: Workload): void {
     this.workloads.delete(workload.address);
-    this.allocator?.freeAll(workload.ident, this.#modules.nowMs());
+    this.allocator?.freeAll(workload.ident, this.#deps.nowMs());
     this.drain();
   }
 
@@ -173,20 +173,20 @@ export class IpamHost {
     settled: (refusal: string | null) => void = () => {},
   ): void {
     const options = { force, isDeleted: true };
-    const id = this.allocator?.takeOver(formatPeerName(target), options, this.#modules.nowMs());
+    const id = this.allocator?.takeOver(formatPeerName(target), options, this.#deps.nowMs());
     if (id !== undefined) this.#settling.set(id, settled);
     this.drain();
   }
 
   /** Simulates a user running `weave rmpeer` with the given argument. */
   removeAsAdvised(peer: string): void {
-    const id = this.allocator?.takeOver(peer, { force: false }, this.#modules.nowMs());
+    const id = this.allocator?.takeOver(peer, { force: false }, this.#deps.nowMs());
     if (id !== undefined) this.#settling.set(id, () => {});
     this.drain();
   }
 
   leave(): void {
-    this.allocator?.leave(this.#modules.nowMs());
+    this.allocator?.leave(this.#deps.nowMs());
     this.drain();
   }
 
@@ -205,7 +205,7 @@ export class IpamHost {
   }
 
   status(): IpamStatus {
-    return (this.allocator as Allocator).status(this.#modules.nowMs());
+    return (this.allocator as Allocator).status(this.#deps.nowMs());
   }
 
   /** Returns the ranges that this host owns according to its own ring. */
@@ -228,7 +228,7 @@ export class IpamHost {
     }
     let used = 0;
     for (const address of held.keys()) {
-      const isOwn = own.some((range) => contains(range, address));
+      const isOwn = own.some((range) => rangeContains(range, address));
       assert.notEqual(isOwn, stranded.has(address), `stranded or own: ${formatIpv4(address)}`);
       if (isOwn) used++;
     }
@@ -239,7 +239,7 @@ export class IpamHost {
   }
 
   #perform(action: IpamAction): void {
-    const { trace } = this.#modules;
+    const { trace } = this.#deps;
     const toOthers = (to: string, payload: Uint8Array): void =>
       trace(`host${this.name} tells ${to} ${showBytes(payload)}`);
     switch (action.type) {
@@ -254,12 +254,12 @@ export class IpamHost {
         return;
       case 'unicast':
         toOthers(`host${action.destination}`, action.payload);
-        this.#modules.onUnicast(action.destination, action.payload);
+        this.#deps.onUnicast(action.destination, action.payload);
         return;
       case 'broadcast':
         for (const payload of action.data.encode()) {
           toOthers('all', payload);
-          this.#modules.onBroadcast(payload);
+          this.#deps.onBroadcast(payload);
         }
         return;
       case 'arrived':
@@ -288,8 +288,8 @@ export class IpamHost {
   }
 
   #grant(ident: string, address: Ipv4): void {
-    this.#modules.trace(`host${this.name}: ${formatIpv4(address)} for ${ident}`);
-    this.#modules.onGranted(address);
+    this.#deps.trace(`host${this.name}: ${formatIpv4(address)} for ${ident}`);
+    this.#deps.onGranted(address);
     this.workloads.set(address, { ident, address });
   }
 }

@@ -3,18 +3,18 @@ import { type Cidr, formatIpv4, type Ipv4, parseCidr, parseIpv4 } from '../../..
 import type { PeerName } from '../../../core/peer-name.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type {
+  ExistingAllocation,
   IpamInit,
   IpamOptions,
   IpamResult,
   IpamSnapshot,
-  PreClaim,
 } from '../../../ipam/interfaces.js';
-import { DEFAULT_TUNING, type IpamTuning, ORIGINAL_TUNING } from '../../../ipam/tuning.js';
+import { DEFAULT_TUNING, type IpamTuning, LEGACY_TUNING } from '../../../ipam/tuning.js';
 import type { HostKeys } from './host-keys.js';
-import { asOriginal } from './ipam-original.js';
+import { toLegacyIpamMessage } from './ipam-legacy.js';
 import { SeededRandom } from './seeded-random.js';
 
-export interface Sent {
+export interface SentIpamMessage {
   readonly from: PeerName;
   /** The destination peer, or null for a broadcast. */
   readonly to: PeerName | null;
@@ -28,13 +28,13 @@ export interface RigPeer {
   disk: IpamSnapshot | null;
 }
 
-export interface RigOptions {
+export interface IpamRigOptions {
   readonly universe?: string;
   readonly init?: IpamInit;
   readonly tuning?: IpamTuning;
   readonly reclaimAfterMs?: number;
   /** Peers that behave like Weave Net 2 and send no v3 fields. */
-  readonly originals?: readonly number[];
+  readonly legacyPeers?: readonly number[];
   /** Host keys. Omit to simulate a network without a password. */
   readonly keys?: HostKeys;
 }
@@ -43,18 +43,18 @@ const namesOf = (peers: readonly number[]): PeerName[] => peers as PeerName[];
 
 export class IpamRig {
   readonly peers = new Map<PeerName, RigPeer>();
-  readonly sent: Sent[] = [];
+  readonly sent: SentIpamMessage[] = [];
   readonly down = new Set<PeerName>();
   /** Peers whose name is also in use by another host. */
   readonly cloned = new Set<PeerName>();
   /** Fake peers that appear in the topology but do not exist. */
   readonly invented = new Set<PeerName>();
   nowMs = 1000;
-  readonly #options: RigOptions;
+  readonly #options: IpamRigOptions;
   /** Number of times that each peer has started. */
   readonly #starts = new Map<PeerName, number>();
 
-  constructor(names: readonly number[], options: RigOptions = {}) {
+  constructor(names: readonly number[], options: IpamRigOptions = {}) {
     this.#options = { init: { mode: 'seed', peers: namesOf(names) }, ...options };
     for (const name of namesOf(names)) this.add(name, null);
     this.introduce();
@@ -74,7 +74,11 @@ export class IpamRig {
     return parseCidr(this.#options.universe ?? '10.0.0.0/24');
   }
 
-  add(name: number, disk: IpamSnapshot | null, preClaims: readonly PreClaim[] = []): RigPeer {
+  add(
+    name: number,
+    disk: IpamSnapshot | null,
+    preClaims: readonly ExistingAllocation[] = [],
+  ): RigPeer {
     const localPeer = name as PeerName;
     this.#starts.set(localPeer, (this.#starts.get(localPeer) ?? 0) + 1);
     const options: IpamOptions = {
@@ -95,16 +99,16 @@ export class IpamRig {
       isReachable: (peer: PeerName) => this.peers.has(peer) && !this.down.has(peer),
       targetCount: () => 0,
       isCloned: () => this.cloned.has(localPeer),
-      isExcused: () => false,
-      admitsOriginals: () => true,
+      isAbsenceExpected: () => false,
+      admitsLegacyPeers: () => true,
     };
     // Use a different random seed after a restart.
     const random = new SeededRandom(this.peers.has(localPeer) ? name + this.nowMs : name);
-    const modules = { random, mesh, keys: this.#options.keys?.of(localPeer) ?? null };
+    const deps = { random, mesh, keys: this.#options.keys?.of(localPeer) ?? null };
     const tuning = this.#isLegacy(localPeer)
-      ? ORIGINAL_TUNING
+      ? LEGACY_TUNING
       : (this.#options.tuning ?? DEFAULT_TUNING);
-    const allocator = new Allocator(options, modules, tuning);
+    const allocator = new Allocator(options, deps, tuning);
     const peer: RigPeer = { name: localPeer, allocator, results: new Map(), disk };
     this.peers.set(localPeer, peer);
     allocator.start(disk, preClaims, this.nowMs);
@@ -227,12 +231,12 @@ export class IpamRig {
   }
 
   #isLegacy(peer: PeerName): boolean {
-    return (this.#options.originals ?? []).includes(peer);
+    return (this.#options.legacyPeers ?? []).includes(peer);
   }
 
   /** Strips the v3 fields from the payload if either end is a legacy peer. */
   #asSent(from: PeerName, to: PeerName, payload: Uint8Array, unicast: boolean): Uint8Array {
     const hasLegacyPeer = this.#isLegacy(from) || this.#isLegacy(to);
-    return hasLegacyPeer ? asOriginal(payload, unicast) : payload;
+    return hasLegacyPeer ? toLegacyIpamMessage(payload, unicast) : payload;
   }
 }

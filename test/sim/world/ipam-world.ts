@@ -7,14 +7,14 @@ import assert from 'node:assert/strict';
 import { type Cidr, formatIpv4, type Ipv4 } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { IpamInit, IpamStatus } from '../../../ipam/interfaces.js';
-import { encodeState, encodeUnicast, type GossipState } from '../../../ipam/peers/codec.js';
-import { rangeOf } from '../../../ipam/space/range.js';
-import { DEFAULT_TUNING, type IpamTuning, ORIGINAL_TUNING } from '../../../ipam/tuning.js';
+import { encodeIpamState, encodeUnicast, type IpamGossipState } from '../../../ipam/peers/codec.js';
+import { cidrToRange } from '../../../ipam/space/range.js';
+import { DEFAULT_TUNING, type IpamTuning, LEGACY_TUNING } from '../../../ipam/tuning.js';
 import { EventQueue } from './event-queue.js';
 import type { HostKeys } from './host-keys.js';
-import { Contacts } from './ipam-contacts.js';
+import { IpamInvariantChecker } from './ipam-contacts.js';
 import { IpamHost } from './ipam-host.js';
-import { asOriginal } from './ipam-original.js';
+import { toLegacyIpamMessage } from './ipam-legacy.js';
 import type { SeededRandom } from './seeded-random.js';
 
 export interface IpamWorldOptions {
@@ -26,9 +26,9 @@ export interface IpamWorldOptions {
   /** Returns the number of peers configured on a host at startup. Defaults to all other hosts. */
   readonly targets?: (host: PeerName) => number;
   /** Hosts that run Weave Net 2. */
-  readonly originals?: readonly number[];
+  readonly legacyPeers?: readonly number[];
   /** Whether the hosts run with `--min-protocol-version 3`. */
-  readonly refusesOriginals?: boolean;
+  readonly refusesLegacyPeers?: boolean;
   /** Fake peers that appear in the topology but do not exist. */
   readonly invented?: readonly PeerName[];
   /**
@@ -47,8 +47,8 @@ export interface IpamWorldOptions {
   readonly keys?: HostKeys;
 }
 
-export interface Forged {
-  readonly state: GossipState;
+export interface ForgedIpamMessage {
+  readonly state: IpamGossipState;
   readonly way: 'gossip' | 'broadcast' | 'unicast';
   readonly speaker: PeerName;
 }
@@ -64,7 +64,7 @@ export class IpamWorld {
   readonly options: IpamWorldOptions;
   readonly #random: SeededRandom;
   readonly #names: readonly PeerName[];
-  readonly #contacts = new Contacts((name) => this.#isLegacy(name));
+  readonly #contacts = new IpamInvariantChecker((name) => this.#isLegacy(name));
   readonly #queue = new EventQueue();
   /** The partition that each host is in. */
   readonly #parts = new Map<PeerName, number>();
@@ -156,7 +156,7 @@ export class IpamWorld {
   wake(host: IpamHost): void {
     this.#trace(`host${host.name} goes on`);
     host.isSuspended = false;
-    host.allocator?.handleStandstill(this.nowMs, true);
+    host.allocator?.handleStall(this.nowMs, true);
     host.drain();
     this.#contacts.forget(host);
     this.#peersChanged();
@@ -218,8 +218,8 @@ export class IpamWorld {
    * @param speaker The claimed source of a broadcast or unicast. Neighbour gossip always comes from
    *   the attacker.
    */
-  forge(attacker: PeerName, to: PeerName, { state, way, speaker }: Forged): void {
-    const payload = encodeState(state);
+  forge(attacker: PeerName, to: PeerName, { state, way, speaker }: ForgedIpamMessage): void {
+    const payload = encodeIpamState(state);
     this.#send(attacker, to, ({ allocator }) => {
       if (way === 'gossip') allocator?.onGossip(payload, attacker, this.nowMs);
       else if (way === 'broadcast') allocator?.onGossipBroadcast(payload, speaker, this.nowMs);
@@ -259,7 +259,7 @@ export class IpamWorld {
     const init = this.options.init(this.#names, name);
     const { reclaimAfterMs } = this.options;
     const universe = this.options.universeOf?.(name) ?? this.options.universe;
-    const tuning = this.#isLegacy(name) ? ORIGINAL_TUNING : (this.options.tuning ?? DEFAULT_TUNING);
+    const tuning = this.#isLegacy(name) ? LEGACY_TUNING : (this.options.tuning ?? DEFAULT_TUNING);
     const host = new IpamHost(
       { name, universe, init, reclaimAfterMs, tuning },
       {
@@ -278,8 +278,8 @@ export class IpamWorld {
           isReachable: (peer) => this.#host(peer)?.isUp === true && this.#connected(name, peer),
           targetCount: () => this.options.targets?.(name) ?? this.options.hosts - 1,
           isCloned: () => this.#isCloned(name),
-          isExcused: () => false,
-          admitsOriginals: () => this.options.refusesOriginals !== true,
+          isAbsenceExpected: () => false,
+          admitsLegacyPeers: () => this.options.refusesLegacyPeers !== true,
         },
         onUnicast: (to, payload) => {
           if (host.isMute) return;
@@ -307,12 +307,12 @@ export class IpamWorld {
   }
 
   #isLegacy(name: PeerName): boolean {
-    return (this.options.originals ?? []).includes(name);
+    return (this.options.legacyPeers ?? []).includes(name);
   }
 
   #asSent(from: PeerName, to: PeerName, payload: Uint8Array, isUnicast: boolean): Uint8Array {
     const hasLegacyPeer = this.#isLegacy(from) || this.#isLegacy(to);
-    return hasLegacyPeer ? asOriginal(payload, isUnicast) : payload;
+    return hasLegacyPeer ? toLegacyIpamMessage(payload, isUnicast) : payload;
   }
 
   /**
@@ -453,7 +453,7 @@ export class IpamWorld {
   }
 
   get addresses(): number {
-    const { start, end } = rangeOf(this.options.universe);
+    const { start, end } = cidrToRange(this.options.universe);
     return end - start;
   }
 }

@@ -7,12 +7,12 @@ import { type Ip, parseIp } from '../../../core/ip.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat-frame.js';
 import {
-  type Frames,
-  type KernelPair,
+  type FrameCounts,
   KernelPaths,
   type KernelRoute,
-  type NotedHeartbeats,
   type PathTables,
+  type RecordedHeartbeats,
+  type VxlanSender,
 } from '../../../fastdp/kernel/kernel-paths.js';
 import type {
   ForwardingTables,
@@ -31,7 +31,7 @@ const MARK = [0x57, 0x4e, 0x4b, 1];
 
 class Tables implements PathTables {
   readonly routes = new Map<number, KernelRoute>();
-  readonly noted = new Map<bigint, NotedHeartbeats>();
+  readonly noted = new Map<bigint, RecordedHeartbeats>();
   readonly frames = { framesSent: 0, framesReceived: 0 };
 
   setRoute(shortId: number, route: KernelRoute): void {
@@ -54,11 +54,11 @@ class Tables implements PathTables {
     this.noted.delete(uid);
   }
 
-  heartbeats(uid: bigint): NotedHeartbeats | null {
+  heartbeats(uid: bigint): RecordedHeartbeats | null {
     return this.noted.get(uid) ?? null;
   }
 
-  traffic(): Frames {
+  traffic(): FrameCounts {
     return { ...this.frames };
   }
 }
@@ -143,7 +143,7 @@ export class KernelPath implements Overlay {
     this.#driver.kill();
   }
 
-  #sendHeartbeat({ remoteIp }: KernelPair, uid: bigint, bytes: number): void {
+  #sendHeartbeat({ remoteIp }: VxlanSender, uid: bigint, bytes: number): void {
     this.#underlay.sendPacket(this.#ip, bytes + vxlanOverheadBytes(this.#ip), true, () => {
       const { noted: beats } = (this.#others.get(remoteIp) as KernelPath).#tables;
       const noted = beats.get(uid);

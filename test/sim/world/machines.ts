@@ -4,8 +4,8 @@
  */
 import type { Cidr, Ipv4 } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { registerNames } from '../../../dns/legacy/name-channel.js';
-import { Names } from '../../../dns/names.js';
+import { registerNameReplication } from '../../../dns/legacy/name-channel.js';
+import { NameRegistry } from '../../../dns/names.js';
 import { Allocator } from '../../../ipam/allocator.js';
 import type { IpamMeshView } from '../../../ipam/interfaces.js';
 import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
@@ -17,13 +17,13 @@ const UNIVERSE: Cidr = { address: 0x0a20_0000 as Ipv4, prefixLength: 12 };
 /** The peers that initially share the allocation range. */
 const SEEDS = [1, 2, 3] as PeerName[];
 
-export function addNames(node: SimNode): Names {
+export function addNames(node: SimNode): NameRegistry {
   const { mesh, clock } = node;
-  const names = new Names(
+  const names = new NameRegistry(
     { localPeer: node.name, domain: 'weave.local.' },
     { clock, isKnownPeer: (peer) => mesh.topology.peers.has(peer), warn: () => {} },
   );
-  registerNames(mesh, { names, clock });
+  registerNameReplication(mesh, { names, clock });
   mesh.onPeerGone((gone) => names.handlePeerGone(gone, clock.nowMs()));
   node.poll(names, NAMES_TICK_MS);
   return names;
@@ -109,16 +109,16 @@ function meshViewOf({ mesh, clock }: SimNode): IpamMeshView {
     uidOf: (peer) => mesh.topology.peers.get(peer)?.uid ?? 0n,
     isReachable: (peer) => mesh.canReach(peer),
     targetCount: () => mesh.targetCount(),
-    isCloned: () => mesh.isNameInDoubt(clock.nowMs()),
-    isExcused: (peer) => mesh.isExcused(peer),
-    admitsOriginals: () => mesh.admitsOriginals(),
+    isCloned: () => mesh.mayHaveNameConflict(clock.nowMs()),
+    isAbsenceExpected: (peer) => mesh.isExpectedAbsent(peer),
+    admitsLegacyPeers: () => mesh.admitsLegacyPeers(),
   };
 }
 
 /** A simulated router with DNS names and an allocator. */
 export interface FullHost {
   readonly node: SimNode;
-  readonly names: Names;
+  readonly names: NameRegistry;
   readonly allocator: SimAllocator;
 }
 

@@ -29,7 +29,7 @@ const { isSigned } = new HostKeys();
 const keys = new Map<number, HostKey>();
 
 /** Returns a deterministic host key for the given number, cached across tests. */
-export function keyNumber(number: number): HostKey {
+export function numberedHostKey(number: number): HostKey {
   const key = keys.get(number) ?? new HostKey(new SeededRandom(number).bytes(32));
   keys.set(number, key);
   return key;
@@ -70,7 +70,7 @@ export class MemberHost {
 
   constructor({ name, password, key, state }: MemberHostOptions, world: MembersWorld) {
     this.name = name as PeerName;
-    this.key = key ?? keyNumber(name);
+    this.key = key ?? numberedHostKey(name);
     const given = parseNetworkPassword(utf8(password ?? FIRST_PASSWORD));
     this.members = new Members(
       { name: this.name, hostKey: this.key, password: given, state: state ?? null },

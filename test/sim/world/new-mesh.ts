@@ -2,7 +2,7 @@
 import { silentLogger } from '../../../core/log.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { Mesh } from '../../../mesh/mesh.js';
-import type { MeshModules, MeshOptions } from '../../../mesh/mesh-types.js';
+import type { MeshDeps, MeshOptions } from '../../../mesh/mesh-types.js';
 import type { Overlay } from '../../../mesh/overlay.js';
 import { membersOf } from '../../support/members.js';
 import { SeededRandom } from './seeded-random.js';
@@ -29,7 +29,7 @@ export interface NewMeshOptions extends Partial<MeshOptions> {
 
 export function newMesh(
   { password = null, ...options }: NewMeshOptions,
-  modules: Partial<MeshModules> = {},
+  deps: Partial<MeshDeps> = {},
 ): Mesh {
   return new Mesh(
     {
@@ -47,6 +47,6 @@ export function newMesh(
       ...options,
       members: options.members ?? membersOf(options.name, password),
     },
-    { random: new SeededRandom(1), overlays: [quietOverlay()], log: silentLogger, ...modules },
+    { random: new SeededRandom(1), overlays: [quietOverlay()], log: silentLogger, ...deps },
   );
 }

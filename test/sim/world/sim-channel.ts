@@ -7,7 +7,7 @@ import { DecodeError } from '../../../core/errors.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { GossipChannel, GossipData } from '../../../mesh/gossip-channel.js';
 
-export class Words implements GossipData {
+export class WordSetGossip implements GossipData {
   readonly words: ReadonlySet<string>;
 
   constructor(words: Iterable<string>) {
@@ -19,7 +19,7 @@ export class Words implements GossipData {
   }
 
   merge(other: GossipData): GossipData {
-    return new Words([...this.words, ...(other as Words).words]);
+    return new WordSetGossip([...this.words, ...(other as WordSetGossip).words]);
   }
 }
 
@@ -41,7 +41,7 @@ export class SimChannel implements GossipChannel {
   onGossip(payload: Uint8Array): GossipData | null {
     const news = decode(payload).filter((word) => !this.words.has(word));
     for (const word of news) this.words.add(word);
-    return news.length === 0 ? null : new Words(news);
+    return news.length === 0 ? null : new WordSetGossip(news);
   }
 
   onGossipBroadcast(payload: Uint8Array): GossipData | null {
@@ -50,7 +50,7 @@ export class SimChannel implements GossipChannel {
       this.words.add(word);
       this.broadcasts.set(word, (this.broadcasts.get(word) ?? 0) + 1);
     }
-    return new Words(words);
+    return new WordSetGossip(words);
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName): void {
@@ -58,7 +58,7 @@ export class SimChannel implements GossipChannel {
   }
 
   completeState(): GossipData | null {
-    return this.words.size === 0 ? null : new Words(this.words);
+    return this.words.size === 0 ? null : new WordSetGossip(this.words);
   }
 }
 

@@ -43,7 +43,7 @@ export class SimNetwork implements SimWorld {
   tcpDelayMs = 0;
   journal: string[] | null = null;
   /** Whether an on-path attacker reflects each connection back to the host that dialled it. */
-  reflectsCalls = false;
+  reflectsConnections = false;
   readonly #nodes = new Map<string, SimNode>();
   /**
    * Address pairs that cannot communicate at all. `#udpBlocked` holds pairs that can use only TCP.
@@ -144,7 +144,7 @@ export class SimNetwork implements SimWorld {
       return;
     }
     this.events.after(this.latencyMs(from.ip, ip), () => {
-      const to = this.#nodes.get(this.reflectsCalls ? from.ip : ip);
+      const to = this.#nodes.get(this.reflectsConnections ? from.ip : ip);
       if (to?.alive === true && port === '6783') this.#join(from, to, address, direct);
       else fail('connection refused');
     });

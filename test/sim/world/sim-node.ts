@@ -11,8 +11,8 @@ import type { Members } from '../../../mesh/members/members.js';
 import type { Mesh } from '../../../mesh/mesh.js';
 import type { MeshAction } from '../../../mesh/mesh-types.js';
 import type { Overlay } from '../../../mesh/overlay.js';
-import type { ConnectItem } from '../../../mesh/peer/direct-peers.js';
-import type { NameHolder } from '../../../mesh/peer/duplicate-peer-name.js';
+import type { ResolvedTarget } from '../../../mesh/peer/configured-peers.js';
+import type { PeerNameOwner } from '../../../mesh/peer/duplicate-peer-name.js';
 import type { MeshStatus } from '../../../mesh/status.js';
 import { showBytes, showValue } from '../../support/golden.js';
 import { membersOf } from '../../support/members.js';
@@ -61,7 +61,7 @@ export class SimNode implements SimHost {
   readonly gone: PeerName[] = [];
   targets: readonly string[] = [];
   /** The host that won this host's peer name in a collision, or null if the name was not lost. */
-  lostTo: NameHolder | null = null;
+  lostTo: PeerNameOwner | null = null;
   /** Total bytes sent to other routers over TCP. */
   bytesSent = 0;
   readonly #driver: Driver;
@@ -120,7 +120,7 @@ export class SimNode implements SimHost {
 
   connect(others: readonly SimNode[], replace = false): void {
     const items = others.map(
-      (other): ConnectItem => ({ text: other.ip, ips: [other.ip], port: null }),
+      (other): ResolvedTarget => ({ text: other.ip, ips: [other.ip], port: null }),
     );
     this.input((nowMs) => this.mesh.connect(items, replace, nowMs));
   }

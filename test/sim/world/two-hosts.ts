@@ -103,7 +103,7 @@ export class TwoHosts {
   }
 
   /** The RTT and loss statistics measured by `a`. */
-  get way(): LinkStatus | undefined {
+  get linkStatus(): LinkStatus | undefined {
     return this.a.sleeve.plane.status(this.network.nowMs).links[0];
   }
 

@@ -40,7 +40,7 @@ export interface View {
 
 export class Browser {
   /** Uncaught exceptions and browser log entries, including Content Security Policy violations. */
-  readonly health: string[] = [];
+  readonly errors: string[] = [];
   readonly #process: ChildProcess;
   readonly #waiting = new Map<number, (reply: Reply) => void>();
   readonly #profile: string;
@@ -142,7 +142,7 @@ export class Browser {
   #handle({ id, method, params, ...reply }: Reply): void {
     if (id !== undefined) this.#waiting.get(id)?.(reply);
     const isError = method === 'Runtime.exceptionThrown' || method === 'Log.entryAdded';
-    if (isError) this.health.push(JSON.stringify(params));
+    if (isError) this.errors.push(JSON.stringify(params));
   }
 
   #call(

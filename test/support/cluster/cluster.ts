@@ -159,7 +159,7 @@ export class Cluster {
   /** Adds a non-cluster host to the nodes' LAN and returns its network namespace. */
   addMachine(name: string, address: string): string {
     const netns = this.#lab.addNetns(name);
-    this.#lab.cable({ netns: this.#netns, device: name }, { netns, device: 'eth0' }, 1500);
+    this.#lab.addVethPair({ netns: this.#netns, device: name }, { netns, device: 'eth0' }, 1500);
     this.#lab.ip(this.#netns, [`link set ${name} master br0`]);
     this.#lab.ip(netns, [
       `addr add ${address}/24 dev eth0`,

@@ -198,7 +198,7 @@ export class ClusterNode {
     const { switchNetns, networks, number } = this.#options;
     this.#netns = this.#lab.addNetns(this.name);
     const port = { netns: switchNetns, device: this.name };
-    this.#lab.cable(port, { netns: this.#netns, device: 'eth0' }, 1500);
+    this.#lab.addVethPair(port, { netns: this.#netns, device: 'eth0' }, 1500);
     this.#lab.ip(switchNetns, [`link set ${this.name} master br0`]);
     // Use a fixed MAC address so that it survives a reboot.
     const mac = `02:00:00:00:00:${`${number}`.padStart(2, '0')}`;

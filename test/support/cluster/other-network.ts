@@ -89,7 +89,7 @@ const LINKS = 'sed -E "s/^[0-9]+: //; s/@if[0-9]+//; s/ (qlen|state) [^ ]+//g"';
  * Returns a snapshot of a node's CNI files, firewall rules, links, addresses, routes and sysctls,
  * excluding Weave Net's tables and interfaces.
  */
-export async function tracesOfOthers(node: ClusterNode): Promise<string> {
+export async function snapshotThirdPartyState(node: ClusterNode): Promise<string> {
   const commands = [
     'find /etc/cni /opt/cni ! -type d -exec sha256sum {} + | sort -k 2',
     // List the ruleset without counters, and skip Weave Net's tables.

@@ -13,9 +13,9 @@ export const WEB_PORT = 8080;
 const LIMIT_MS = 120_000;
 
 /** Runs a command in a particular location: in a pod, on a node or outside the cluster. */
-export type Place = (argv: readonly string[]) => Promise<RunResult>;
+export type CommandRunner = (argv: readonly string[]) => Promise<RunResult>;
 
-export interface Answer {
+export interface WebResponse {
   /** Name of the server that responded, or empty if there was no response. */
   readonly by: string;
   /** Client address as seen by the server. */
@@ -58,7 +58,7 @@ export function webPod(name: string, node: ClusterNode, options: WebPodOptions =
 }
 
 /** Returns a Service for the named web pod. `more` is merged into its spec. */
-export const serviceOf = (name: string, more: object = {}): object => ({
+export const webService = (name: string, more: object = {}): object => ({
   apiVersion: 'v1',
   kind: 'Service',
   metadata: { name },
@@ -80,12 +80,16 @@ export async function readyPods(
 }
 
 export const inPod =
-  (cluster: Cluster, name: string): Place =>
+  (cluster: Cluster, name: string): CommandRunner =>
   (argv) =>
     cluster.kubectl('exec', name, '--', ...argv);
 
 /** Sends an HTTP request from the given location. The default port is the one that Services use. */
-export async function ask(from: Place, address: string, port = 80): Promise<Answer> {
+export async function queryWebServer(
+  from: CommandRunner,
+  address: string,
+  port = 80,
+): Promise<WebResponse> {
   // Use nc, because wget in Debian's static busybox crashes when it resolves an address.
   const request = `printf 'GET /cgi-bin/who HTTP/1.0\\r\\n\\r\\n' | busybox nc -w 2 ${address} ${port}`;
   const { stdout } = await from(['sh', '-c', request]);

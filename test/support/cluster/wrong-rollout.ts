@@ -7,8 +7,8 @@ import { PingStream } from '../traffic/ping-stream.js';
 import { holdFor, underLoad, waitFor } from '../wait.js';
 import { CHART, type Cluster, isReady, type PodView } from './cluster.js';
 import type { ClusterNode } from './node.js';
-import { ask, inPod, readyPods, WEB_PORT, webPod } from './web.js';
-import type { Mistake, PodSpec } from './wrong-settings.js';
+import { inPod, queryWebServer, readyPods, WEB_PORT, webPod } from './web.js';
+import type { Misconfiguration, PodSpec } from './wrong-settings.js';
 
 const LIMIT_MS = 180_000;
 /** How long to wait for a new pod to fail. A working pod would be ready by then. */
@@ -24,7 +24,7 @@ const DAEMON_SET = ['-n', 'kube-system', 'ds/weave-net'];
 const FILLER = '/var/lib/weave/filler';
 const REVISION = 'controller-revision-hash';
 
-export interface Outcome {
+export interface RolloutOutcome {
   /** Nodes that received a pod with the invalid setting. */
   readonly reached: readonly string[];
   /**
@@ -65,7 +65,10 @@ const nameOf = ({ name }: ClusterNode): string => `web-${name}`;
  * rollout stops at the first node unless the setting is harmless, and that new pods still get a
  * network.
  */
-export async function rollOutWrong(cluster: Cluster, setting: Mistake): Promise<Outcome> {
+export async function rollOutInvalidSetting(
+  cluster: Cluster,
+  setting: Misconfiguration,
+): Promise<RolloutOutcome> {
   const password = await passwordOf(cluster);
   const before = new Set((await weavePods(cluster)).map(revisionOf));
   const startedMs = Date.now();
@@ -133,7 +136,7 @@ export async function rollOutWrong(cluster: Cluster, setting: Mistake): Promise<
  */
 async function applySetting(
   cluster: Cluster,
-  { change, values = [] }: Mistake,
+  { change, values = [] }: Misconfiguration,
 ): Promise<string | null> {
   if (change === undefined) {
     const words = ['--reuse-values', '--force-conflicts', '--set', values.join()];
@@ -183,7 +186,11 @@ async function waitReachable(cluster: Cluster, name: string): Promise<void> {
   const pod = (await readyPods(cluster, [name])).get(name);
   const other = cluster.nodes.find((node) => node.name !== pod?.spec.nodeName) as ClusterNode;
   await waitFor(`${nameOf(other)} reaches ${name}`, LIMIT_MS, async () => {
-    const answer = await ask(inPod(cluster, nameOf(other)), pod?.status.podIP ?? '', WEB_PORT);
+    const answer = await queryWebServer(
+      inPod(cluster, nameOf(other)),
+      pod?.status.podIP ?? '',
+      WEB_PORT,
+    );
     return answer.by === name;
   });
 }

@@ -16,7 +16,7 @@ interface Container {
   env: { name: string; value?: string; valueFrom?: object }[];
 }
 
-export interface Mistake {
+export interface Misconfiguration {
   readonly change?: (spec: PodSpec) => void;
   /** Values for `helm upgrade --set`, which can also change RBAC rules and Secrets. */
   readonly values?: readonly string[];
@@ -27,7 +27,7 @@ export interface Mistake {
 }
 
 /** A misconfiguration to test, or a string that explains why the setting is not tested. */
-export type WrongSetting = string | Mistake;
+export type WrongSetting = string | Misconfiguration;
 
 function containerOf({ containers }: PodSpec): Container {
   const [container] = containers;
@@ -35,21 +35,21 @@ function containerOf({ containers }: PodSpec): Container {
   return container;
 }
 
-const ofPod = (field: string, value: unknown, rolls = false): Mistake => ({
+const ofPod = (field: string, value: unknown, rolls = false): Misconfiguration => ({
   change: (spec) => {
     spec[field] = value;
   },
   rolls,
 });
 
-const ofContainer = (field: string, value: unknown, rolls = false): Mistake => ({
+const ofContainer = (field: string, value: unknown, rolls = false): Misconfiguration => ({
   change: (spec) => {
     containerOf(spec)[field] = value;
   },
   rolls,
 });
 
-const variable = (name: string, value: string, rolls = false): Mistake => ({
+const variable = (name: string, value: string, rolls = false): Misconfiguration => ({
   change: (spec) => {
     const container = containerOf(spec);
     container.env = [...container.env.filter((one) => one.name !== name), { name, value }];
@@ -58,7 +58,7 @@ const variable = (name: string, value: string, rolls = false): Mistake => ({
 });
 
 /** Replaces a volume with an emptyDir, which only the new pod can see. */
-const volume = (name: string, rolls = false): Mistake => ({
+const volume = (name: string, rolls = false): Misconfiguration => ({
   change: (spec) => {
     spec.volumes = spec.volumes.map((one) => (one.name === name ? { name, emptyDir: {} } : one));
   },

@@ -51,7 +51,7 @@ export class FakeAttachments implements AttachControl {
     return cidrs;
   }
 
-  async leadOut(target: string) {
+  async configureGateway(target: string) {
     this.gateways.push(target);
     return this.gatewayFault;
   }

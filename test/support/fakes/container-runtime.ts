@@ -6,9 +6,9 @@
 import { createServer as createHttpServer } from 'node:http2';
 import { createServer, type Socket } from 'node:net';
 import { join } from 'node:path';
-import { encodeMessage, Message } from '../../../kubernetes/runtime/protobuf.js';
+import { encodeProtobuf, ProtobufMessage } from '../../../kubernetes/runtime/protobuf.js';
 import type { Sandbox } from '../../../kubernetes/runtime/sandbox.js';
-import { encodeTtrpc, MessageType, TtrpcReader } from '../../../kubernetes/runtime/ttrpc.js';
+import { encodeTtrpc, TtrpcMessageType, TtrpcReader } from '../../../kubernetes/runtime/ttrpc.js';
 
 const TO_PLUGIN = 1;
 const TO_RUNTIME = 2;
@@ -62,7 +62,9 @@ export class ContainerRuntime {
   async #notifyPlugin(method: string, sandbox: Sandbox): Promise<StartAnswer> {
     if (this.#plugin === null) return { ms: 0, refusal: null };
     const startedMs = performance.now();
-    const reply = new Message(await this.#callPlugin(method, encodeMessage([1, podOf(sandbox)])));
+    const reply = new ProtobufMessage(
+      await this.#callPlugin(method, encodeProtobuf([1, podOf(sandbox)])),
+    );
     const status = reply.message(1);
     const refusal = status.number(1) === 0 ? null : status.text(2);
     return { ms: performance.now() - startedMs, refusal };
@@ -71,8 +73,10 @@ export class ContainerRuntime {
   #callPlugin(method: string, payload: Uint8Array): Promise<Uint8Array> {
     this.#call += 2;
     const call = this.#call;
-    const data = encodeMessage([1, PLUGIN_SERVICE], [2, method], [3, payload]);
-    this.#plugin?.write(encodeTtrpc({ stream: TO_PLUGIN, call, type: MessageType.request, data }));
+    const data = encodeProtobuf([1, PLUGIN_SERVICE], [2, method], [3, payload]);
+    this.#plugin?.write(
+      encodeTtrpc({ stream: TO_PLUGIN, call, type: TtrpcMessageType.request, data }),
+    );
     return new Promise((resolve) => this.#answers.set(call, resolve));
   }
 
@@ -97,11 +101,11 @@ export class ContainerRuntime {
   }
 
   async #register(socket: Socket, call: number): Promise<void> {
-    const data = encodeMessage([2, new Uint8Array()]);
-    socket.write(encodeTtrpc({ stream: TO_RUNTIME, call, type: MessageType.response, data }));
-    await this.#callPlugin('Configure', encodeMessage([2, 'fake'], [3, '1.0'], [5, 2000]));
+    const data = encodeProtobuf([2, new Uint8Array()]);
+    socket.write(encodeTtrpc({ stream: TO_RUNTIME, call, type: TtrpcMessageType.response, data }));
+    await this.#callPlugin('Configure', encodeProtobuf([2, 'fake'], [3, '1.0'], [5, 2000]));
     const pods = [...this.sandboxes.values()].map((one) => [1, podOf(one)] as const);
-    await this.#callPlugin('Synchronize', encodeMessage(...pods));
+    await this.#callPlugin('Synchronize', encodeProtobuf(...pods));
     this.plugins += 1;
   }
 
@@ -114,7 +118,7 @@ export class ContainerRuntime {
       stream.on('end', () => {
         const message = this.#handleCriRequest(
           method ?? '',
-          new Message(Buffer.concat(parts).subarray(5)),
+          new ProtobufMessage(Buffer.concat(parts).subarray(5)),
         );
         const prefix = Buffer.alloc(5);
         prefix.writeUInt32BE(message.length, 1);
@@ -127,31 +131,31 @@ export class ContainerRuntime {
     this.#close.push(() => server.close());
   }
 
-  #handleCriRequest(method: string, question: Message): Uint8Array {
+  #handleCriRequest(method: string, question: ProtobufMessage): Uint8Array {
     if (method === 'ListPodSandbox') {
       const items = [...this.sandboxes.values()].map(({ id, uid, name, namespace }) => {
-        const metadata = encodeMessage([1, name], [2, uid], [3, namespace]);
-        return [1, encodeMessage([1, id], [2, metadata])] as const;
+        const metadata = encodeProtobuf([1, name], [2, uid], [3, namespace]);
+        return [1, encodeProtobuf([1, id], [2, metadata])] as const;
       });
-      return encodeMessage(...items);
+      return encodeProtobuf(...items);
     }
     const path = this.sandboxes.get(question.text(1))?.netns;
     const spec = { linux: { namespaces: [{ type: 'network', path }] } };
-    const info = encodeMessage([1, 'info'], [2, JSON.stringify({ runtimeSpec: spec })]);
-    return encodeMessage([2, info]);
+    const info = encodeProtobuf([1, 'info'], [2, JSON.stringify({ runtimeSpec: spec })]);
+    return encodeProtobuf([2, info]);
   }
 }
 
 function podOf({ id, name, uid, namespace, annotations, netns }: Sandbox): Uint8Array {
-  const network = encodeMessage([1, 'network'], [2, netns ?? '']);
-  return encodeMessage(
+  const network = encodeProtobuf([1, 'network'], [2, netns ?? '']);
+  return encodeProtobuf(
     ...([
       [1, id],
       [2, name],
       [3, uid],
       [4, namespace],
     ] as const),
-    ...[...annotations].map(([key, value]) => [6, encodeMessage([1, key], [2, value])] as const),
-    [8, encodeMessage([5, network])],
+    ...[...annotations].map(([key, value]) => [6, encodeProtobuf([1, key], [2, value])] as const),
+    [8, encodeProtobuf([5, network])],
   );
 }

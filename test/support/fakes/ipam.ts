@@ -3,15 +3,15 @@
 import { RequestError } from '../../../core/errors.js';
 import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../core/ipv4.js';
-import type { IpamFinding, RemovalOptions } from '../../../ipam/interfaces.js';
+import type { IpamFinding, PeerRemovalOptions } from '../../../ipam/interfaces.js';
 import type {
+  AddressAllocationRequest,
   AddressClaim,
-  AddressWish,
-  Granted,
-  HeldAddresses,
-  RequestOptions,
+  AllocatedAddresses,
+  GrantedAddress,
+  IpamRequestOptions,
 } from '../../../ipam/io/runner.js';
-import { contains, hostRangeOf } from '../../../ipam/space/range.js';
+import { cidrToHostRange, rangeContains } from '../../../ipam/space/range.js';
 import type { IpamControl } from '../../../workloads/addresses/ipam-control.js';
 
 export class FakeIpam implements IpamControl {
@@ -28,7 +28,10 @@ export class FakeIpam implements IpamControl {
 
   async expectRunning(): Promise<void> {}
 
-  async allocate(request: AddressWish, options: RequestOptions = {}): Promise<Granted> {
+  async allocate(
+    request: AddressAllocationRequest,
+    options: IpamRequestOptions = {},
+  ): Promise<GrantedAddress> {
     const { ident, subnet, watched } = request;
     await this.#admit(`allocate ${ident} check-alive=${watched}`, options);
     const network = subnet ?? this.defaultSubnet;
@@ -39,7 +42,7 @@ export class FakeIpam implements IpamControl {
     return { cidr, fresh: true };
   }
 
-  async claim(request: AddressClaim, options: RequestOptions = {}): Promise<boolean> {
+  async claim(request: AddressClaim, options: IpamRequestOptions = {}): Promise<boolean> {
     const { ident, cidr, optimistic } = request;
     await this.#admit(`claim ${ident} ${formatCidr(cidr)} optimistic=${optimistic}`, options);
     this.#file(ident, cidr);
@@ -47,11 +50,13 @@ export class FakeIpam implements IpamControl {
   }
 
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
-    const range = hostRangeOf(toIpv4Cidr(subnet ?? this.defaultSubnet));
-    return (this.owned.get(ident) ?? []).filter(({ address }) => contains(range, toIpv4(address)));
+    const range = cidrToHostRange(toIpv4Cidr(subnet ?? this.defaultSubnet));
+    return (this.owned.get(ident) ?? []).filter(({ address }) =>
+      rangeContains(range, toIpv4(address)),
+    );
   }
 
-  list(): readonly HeldAddresses[] {
+  list(): readonly AllocatedAddresses[] {
     return [...this.owned].map(([ident, cidrs]) => ({ ident, watched: false, cidrs }));
   }
 
@@ -74,7 +79,7 @@ export class FakeIpam implements IpamControl {
     this.calls.push('prime');
   }
 
-  async takeOver(peer: string, { force, isDeleted }: RemovalOptions): Promise<number> {
+  async takeOver(peer: string, { force, isDeleted }: PeerRemovalOptions): Promise<number> {
     this.calls.push(`takeOver ${peer} force=${force}${isDeleted === true ? ' deleted' : ''}`);
     this.#fail();
     return peer === 'host9' ? 262144 : 0;
@@ -89,7 +94,7 @@ export class FakeIpam implements IpamControl {
     return this.findings;
   }
 
-  async #admit(call: string, { signal }: RequestOptions): Promise<void> {
+  async #admit(call: string, { signal }: IpamRequestOptions): Promise<void> {
     this.calls.push(call);
     this.#fail();
     if (!this.waits) return;

@@ -4,7 +4,7 @@
 
 import type { ReportDns } from '../../../api/report.js';
 import { parsePeerName } from '../../../core/peer-name.js';
-import { type NameFilter, Names } from '../../../dns/names.js';
+import { type NameFilter, NameRegistry } from '../../../dns/names.js';
 import type { RecordData } from '../../../dns/record-data.js';
 import type { AddNameOptions, NamesControl } from '../../../workloads/names/names-control.js';
 import { buildDnsReport } from '../../../workloads/names/report.js';
@@ -12,7 +12,7 @@ import { buildDnsReport } from '../../../workloads/names/report.js';
 const NOW_S = 1_795_380_805;
 
 export class FakeNames implements NamesControl {
-  readonly names = new Names(
+  readonly names = new NameRegistry(
     { localPeer: parsePeerName('82:00:00:00:00:01'), domain: 'weave.local.' },
     {
       clock: { nowMs: () => 0, wallMs: () => NOW_S * 1000 },

@@ -6,7 +6,7 @@ import type { ChangeMembersReply, ChangeMembersRequest } from '../../../api/memb
 import type { PingReply, PingTarget } from '../../../api/ping.js';
 import { errorText } from '../../../core/errors.js';
 import { parseTargetAddress } from '../../../core/target-address.js';
-import type { RemovalOptions } from '../../../ipam/interfaces.js';
+import type { PeerRemovalOptions } from '../../../ipam/interfaces.js';
 import type { RemovedPeer } from '../../../router/peers/remove-peer.js';
 import type { PeerControl } from '../../../router/peers/routes.js';
 import type { FakeIpam } from './ipam.js';
@@ -50,9 +50,9 @@ export class FakePeers implements PeerControl {
     return peers.filter((peer) => !before.includes(peer));
   }
 
-  async removePeer(peer: string, options: RemovalOptions): Promise<RemovedPeer> {
+  async removePeer(peer: string, options: PeerRemovalOptions): Promise<RemovedPeer> {
     const addresses = (await this.#ipam()?.runner.takeOver(peer, options)) ?? 0;
-    return { addresses, wasCalled: peer === 'neighbour' };
+    return { addresses, wasTarget: peer === 'neighbour' };
   }
 
   async leave(): Promise<void> {

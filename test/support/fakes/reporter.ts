@@ -1,6 +1,6 @@
 /** Fake reporter that serves a fixed report to the real status routes. */
 import type { Report } from '../../../api/report.js';
-import type { ProbeResult } from '../../../router/report/readiness.js';
+import type { HealthProbeResult } from '../../../router/report/readiness.js';
 import type { ReportControl } from '../../../router/report/routes.js';
 
 export function emptyReport(): Report {
@@ -51,10 +51,10 @@ export function emptyReport(): Report {
 export class FakeReporter implements ReportControl {
   isReady = true;
   base: Report = emptyReport();
-  healthy: ProbeResult = { ok: true, text: 'ok' };
+  healthy: HealthProbeResult = { ok: true, text: 'ok' };
   readonly health = {
-    ready: async (): Promise<ProbeResult> => this.healthy,
-    live: (): ProbeResult => this.healthy,
+    ready: async (): Promise<HealthProbeResult> => this.healthy,
+    live: (): HealthProbeResult => this.healthy,
   };
   readonly #peers: { readonly targets: readonly string[] };
 

@@ -5,7 +5,7 @@ import { dashboardRoutes, type RecordedHistory } from '../../../dashboard/routes
 import { hostRoutes } from '../../../host/http-routes.js';
 import { lanGatewayRoutes } from '../../../host/lan-gateway/routes.js';
 import { allowRoutes } from '../../../policy/allow/routes.js';
-import { parseRule, showRule } from '../../../policy/allow/rule.js';
+import { formatAllowRule, parseRule } from '../../../policy/allow/rule.js';
 import { type PolicyControl, policyRoutes } from '../../../policy/network-policy/routes.js';
 import { memberRoutes, peerRoutes } from '../../../router/peers/routes.js';
 import { lifecycleRoutes } from '../../../router/process/routes.js';
@@ -54,13 +54,13 @@ export class FakeRouter {
       ...dashboardRoutes(sources, this.recorder),
       ...(policies === null ? [] : policyRoutes(policies, findEndpoint)),
       ...hostRoutes({
-        askPacketFilter: async (packets) => packets.map(() => ({ refusal: null, source: null })),
+        probeFirewall: async (packets) => packets.map(() => ({ refusal: null, source: null })),
       }),
       ...lanGatewayRoutes({ change: async () => {}, list: () => [] }),
       ...allowRoutes({
         change: async ({ from, to, action }) => {
-          calls.push(`${action} ${showRule(parseRule(from, to))}`);
-          return { target: to, rules: [], unknown: [], cutOff: [], closedHosts: [] };
+          calls.push(`${action} ${formatAllowRule(parseRule(from, to))}`);
+          return { target: to, rules: [], unknown: [], cutOff: [], restrictedHosts: [] };
         },
         explain: () => null,
       }),

@@ -8,8 +8,8 @@ import { spawnSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
-import { declare } from '../../../sys/libc.js';
-import { addressOf } from '../../../sys/memory.js';
+import { declareCFunction } from '../../../sys/libc.js';
+import { nativeAddress } from '../../../sys/memory.js';
 import { projectRoot } from '../vectors.js';
 
 const PRELOAD = new URL('load-filter.js', import.meta.url).href;
@@ -112,18 +112,18 @@ function writeFilter(path: string, unsupported: readonly string[]): void {
   const calls = allowedCalls();
   // Without systemd-analyze there is no list of system calls, and the router runs unfiltered.
   if (!calls.has('read')) return;
-  const dlopen = declare<(library: string, flags: number) => number>(
+  const dlopen = declareCFunction<(library: string, flags: number) => number>(
     'uintptr_t dlopen(const char*, int)',
   );
   if (dlopen('libseccomp.so.2', DLOPEN_FLAGS) === 0) throw new Error('libseccomp is missing');
-  const init = declare<(action: number) => number>('uintptr_t seccomp_init(uint32_t)');
-  const numberOf = declare<(name: string) => number>(
+  const init = declareCFunction<(action: number) => number>('uintptr_t seccomp_init(uint32_t)');
+  const numberOf = declareCFunction<(name: string) => number>(
     'int seccomp_syscall_resolve_name(const char*)',
   );
-  const add = declare<
+  const add = declareCFunction<
     (filter: number, action: number, call: number, count: number, conditions: number) => number
   >('int seccomp_rule_add_array(uintptr_t, uint32_t, int, uint, uintptr_t)');
-  const write = declare<(filter: number, file: number) => number>(
+  const write = declareCFunction<(filter: number, file: number) => number>(
     'int seccomp_export_bpf(uintptr_t, int)',
   );
   const filter = init(refuse(constants.errno.EPERM));
@@ -143,7 +143,7 @@ function writeFilter(path: string, unsupported: readonly string[]): void {
       bytes.writeUInt32LE(comparison, 4);
       bytes.writeBigUInt64LE(BigInt(a), 8);
       bytes.writeBigUInt64LE(BigInt(b), 16);
-      if (add(filter, action, number, condition === null ? 0 : 1, addressOf(bytes)) !== 0) {
+      if (add(filter, action, number, condition === null ? 0 : 1, nativeAddress(bytes)) !== 0) {
         throw new Error(`no filter for ${call}`);
       }
     }

@@ -27,7 +27,7 @@ export interface CniResult {
   readonly msg?: string;
 }
 
-export interface CniAnswer {
+export interface CniResponse {
   readonly exitCode: number;
   /** The plugin's parsed output, or null if it printed nothing. */
   readonly result: CniResult | null;
@@ -78,7 +78,7 @@ export class CniRuntime {
     pod: Pod | null,
     config: Readonly<Record<string, unknown>> = {},
     env: Readonly<Record<string, string>> = {},
-  ): Promise<CniAnswer> {
+  ): Promise<CniResponse> {
     const result = await run(this.#argv, {
       input: JSON.stringify({ cniVersion: '1.1.0', name: 'weave', type: 'weave-net', ...config }),
       env: { ...environment(this.#host, command, pod), ...env },

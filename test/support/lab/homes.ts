@@ -17,7 +17,7 @@ import { Host } from './host.js';
 import type { Lab } from './lab.js';
 
 /** The mapping and filtering behaviour of a NAT gateway. */
-export type Translation =
+export type NatType =
   /**
    * Port-restricted cone NAT: one external port for all destinations, and only replies are
    * admitted.
@@ -42,7 +42,7 @@ export interface Home {
 
 const PORTS = 'meta l4proto { tcp, udp }';
 
-const rules = (translation: Translation, host: string): string => `
+const rules = (translation: NatType, host: string): string => `
   add table ip home; delete table ip home
   table ip home {
     chain in {
@@ -111,15 +111,15 @@ export function restartRouter(lab: Lab, { router }: Home, firstPort: number): vo
 /**
  * Creates two public hosts, and one NAT gateway with `hostsEach` hosts for each entry in `homes`.
  */
-export function hostsAtHome(
+export function hostsBehindNat(
   lab: Lab,
-  homes: readonly Translation[],
+  homes: readonly NatType[],
   hostsEach = 1,
 ): { readonly open: readonly [Host, Host]; readonly homes: readonly Home[] } {
   const backbone = lab.addNetns('backbone');
   lab.ip(backbone, ['link add br0 type bridge', 'link set br0 up']);
   const plug = (netns: string, device: string, port: string): void => {
-    lab.cable({ netns: backbone, device: port }, { netns, device }, 1500);
+    lab.addVethPair({ netns: backbone, device: port }, { netns, device }, 1500);
     lab.ip(backbone, [`link set ${port} master br0`]);
   };
   const open = (number: number): Host => {
@@ -130,7 +130,7 @@ export function hostsAtHome(
   };
   const addHomeHost = (router: string, number: number, address: string): Host => {
     const netns = lab.addNetns(`h${number}`);
-    lab.cable({ netns: router, device: `h${number}` }, { netns, device: 'eth0' }, 1500);
+    lab.addVethPair({ netns: router, device: `h${number}` }, { netns, device: 'eth0' }, 1500);
     lab.ip(router, [`link set h${number} master lan`]);
     lab.ip(netns, [`addr add ${address}/24 dev eth0`, 'route add default via 192.168.1.1']);
     return new Host(lab, number, netns, [address]);

@@ -8,12 +8,12 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { httpTransport } from '../../../api/io/http-transport.js';
 import type { Report, ReportConnection } from '../../../api/report.js';
-import { endpointsToTry } from '../../../api/router-address.js';
+import { candidateApiAddresses } from '../../../api/router-address.js';
 import { createHostActions } from '../../../cli/io/host.js';
-import { run } from '../../../cli/run.js';
+import { runCli } from '../../../cli/run.js';
 import { formatEndpoint, parseIp } from '../../../core/ip.js';
 import type { RunResult } from '../shell.js';
-import { FINE_INTERVAL_MS, patient, waitFor } from '../wait.js';
+import { FINE_INTERVAL_MS, generousTimeoutMs, waitFor } from '../wait.js';
 import { asService } from './as-service.js';
 import type { BackgroundProcess, Lab } from './lab.js';
 import { nftMatch } from './underlay.js';
@@ -44,10 +44,10 @@ async function runInProcess(
 ): Promise<RunResult> {
   const env = { ...process.env, ...variables };
   let [stdout, stderr] = ['', ''];
-  const code = await run(words, {
+  const code = await runCli(words, {
     env,
     host: createHostActions(),
-    connect: (endpoint) => httpTransport(endpointsToTry(endpoint, env)),
+    connect: (endpoint) => httpTransport(candidateApiAddresses(endpoint, env)),
     stdout: (text) => {
       stdout += text;
     },
@@ -87,7 +87,7 @@ export const ownRouter: RouterKind = {
     '--no-expose',
     // Ignore any password file that belongs to a router installed on the test machine.
     ...(options.password ? [] : ['--password-file=']),
-    ...(host.lab.hasNames || options.args?.includes('--no-dns') ? [] : ['--no-dns']),
+    ...(host.lab.hasDns || options.args?.includes('--no-dns') ? [] : ['--no-dns']),
     ...(options.args ?? []),
     ...(options.peers ?? []),
   ],
@@ -192,7 +192,7 @@ export class Host {
     const router = this.router;
     if (router === null) return null;
     router.kill(signal);
-    const deadline = setTimeout(() => router.kill('SIGKILL'), patient(START_DEADLINE_MS));
+    const deadline = setTimeout(() => router.kill('SIGKILL'), generousTimeoutMs(START_DEADLINE_MS));
     const code = await router.ended;
     clearTimeout(deadline);
     this.router = null;

@@ -1,6 +1,6 @@
 /** IPAM helpers for lab tests, mostly using the HTTP endpoints that Weave Net 2 also provides. */
 import assert from 'node:assert/strict';
-import { type Finding, inOneLine } from '../../../api/findings.js';
+import { type Finding, formatFinding } from '../../../api/findings.js';
 import { errorCode } from '../../../core/errors.js';
 import { FINE_INTERVAL_MS, waitFor } from '../wait.js';
 import type { Host } from './host.js';
@@ -30,7 +30,7 @@ export async function allocate(host: Host, ident: string, subnet = ''): Promise<
  * Starts an allocation that is expected to block. A failure is only raised when the result is
  * awaited.
  */
-export function allocateLate(
+export function startAllocation(
   host: Host,
   ident: string,
   timeoutMs = LATE_TIMEOUT_MS,
@@ -78,7 +78,7 @@ export async function allocateFromStart(host: Host, count: number): Promise<stri
   return await Promise.all(
     Array.from({ length: count }, (_, i) =>
       waitFor(`address ${i} of ${host.label}`, LATE_TIMEOUT_MS, () =>
-        allocateLate(host, `start-${i}`, LOAD_TIMEOUT_MS),
+        startAllocation(host, `start-${i}`, LOAD_TIMEOUT_MS),
       ),
     ),
   );
@@ -100,7 +100,7 @@ export function keepAllocating(hosts: readonly Host[], concurrency = 1): Load {
   const load = async (host: Host): Promise<void> => {
     while (!isOver) {
       const askedMs = performance.now();
-      const cidr = await allocateLate(host, `load-${next++}`, LOAD_TIMEOUT_MS);
+      const cidr = await startAllocation(host, `load-${next++}`, LOAD_TIMEOUT_MS);
       given.push({ cidr, askedMs });
     }
   };
@@ -120,7 +120,7 @@ export function keepAllocating(hosts: readonly Host[], concurrency = 1): Load {
 /**
  * Maps each address allocated on the hosts to its owner, and asserts that none is allocated twice.
  */
-export async function ownedOn(...hosts: readonly Host[]): Promise<Map<string, string>> {
+export async function getAddressOwners(...hosts: readonly Host[]): Promise<Map<string, string>> {
   const owned = new Map<string, string>();
   for (const host of hosts) {
     const { body } = await host.api('GET', '/ip');
@@ -142,7 +142,7 @@ export function assertDistinct(cidrs: readonly string[]): void {
   assert.equal(new Set(addresses).size, addresses.length, 'an address was given twice');
 }
 
-export async function sharesOn(host: Host): Promise<Share[]> {
+export async function getRangeShares(host: Host): Promise<Share[]> {
   const { body } = await host.api('GET', '/status/ipam');
   return body
     .split('\n')
@@ -163,5 +163,5 @@ export async function ipamSummary(host: Host): Promise<string> {
 
 export async function findings(host: Host): Promise<readonly string[]> {
   const { body } = await host.api('GET', '/ipam/check');
-  return (JSON.parse(body) as { findings: Finding[] }).findings.map(inOneLine);
+  return (JSON.parse(body) as { findings: Finding[] }).findings.map(formatFinding);
 }

@@ -63,7 +63,7 @@ export class Lab {
    */
   kernelForwards = false;
   /** Whether routers run their DNS server. */
-  readonly hasNames = !WITHOUT_NAMES.includes(TESTED);
+  readonly hasDns = !WITHOUT_NAMES.includes(TESTED);
   /** Whether every `weave` command runs as a separate process. */
   readonly startsCommands = TESTED === 'router';
   readonly #netns: string[] = [];
@@ -90,7 +90,7 @@ export class Lab {
   }
 
   /** Runs a test body. If it fails, prints the tail of every log and rethrows the error. */
-  async explain(t: TestContext, body: () => Promise<void>): Promise<void> {
+  async withLogsOnFailure(t: TestContext, body: () => Promise<void>): Promise<void> {
     try {
       await body();
     } catch (error) {
@@ -130,7 +130,7 @@ export class Lab {
   }
 
   /** Connects two namespaces with a veth pair and brings both ends up. */
-  cable(
+  addVethPair(
     a: { netns: string; device: string },
     b: { netns: string; device: string },
     mtu: number,

@@ -7,15 +7,15 @@
  */
 import { readFileSync } from 'node:fs';
 import { isMainThread } from 'node:worker_threads';
-import { check, declare } from '../../../sys/libc.js';
-import { addressOf } from '../../../sys/memory.js';
+import { checkSyscall, declareCFunction } from '../../../sys/libc.js';
+import { nativeAddress } from '../../../sys/memory.js';
 
 const SECCOMP_CALL = process.arch === 'arm64' ? 277 : 317;
 const SET_MODE_FILTER = 1;
 const ALL_THREADS = 1;
 const INSTRUCTION_BYTES = 8;
 
-const syscall = declare<
+const syscall = declareCFunction<
   (number: number, operation: number, flags: number, program: number) => number
 >('intptr_t syscall(intptr_t, uintptr_t, uintptr_t, uintptr_t)');
 
@@ -25,9 +25,9 @@ const syscall = declare<
 export function loadFilter(code: Uint8Array): void {
   const program = new DataView(new ArrayBuffer(16));
   program.setUint16(0, code.length / INSTRUCTION_BYTES, true);
-  program.setBigUint64(8, BigInt(addressOf(code)), true);
-  const address = addressOf(new Uint8Array(program.buffer));
-  check(syscall(SECCOMP_CALL, SET_MODE_FILTER, ALL_THREADS, address), 'seccomp', 'filter');
+  program.setBigUint64(8, BigInt(nativeAddress(code)), true);
+  const address = nativeAddress(new Uint8Array(program.buffer));
+  checkSyscall(syscall(SECCOMP_CALL, SET_MODE_FILTER, ALL_THREADS, address), 'seccomp', 'filter');
 }
 
 const path = new URL(import.meta.url).searchParams.get('path');

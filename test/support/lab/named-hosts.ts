@@ -4,7 +4,7 @@
  */
 import { startMesh } from '../e2e.js';
 import { runSync } from '../shell.js';
-import { Station } from '../traffic/station.js';
+import { NamespaceSockets } from '../traffic/station.js';
 import { waitFor } from '../wait.js';
 import type { Host, RouterOptions } from './host.js';
 import type { Lab } from './lab.js';
@@ -13,7 +13,7 @@ import { Workload } from './workload.js';
 export const NAMED_ARGS = ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'];
 
 /** A workload or a host on the overlay. */
-export class Member extends Station {
+export class Member extends NamespaceSockets {
   readonly netns: string;
   readonly mac: string;
   readonly ipv4: string;

@@ -15,7 +15,7 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { type CniFolders, installCniPlugin } from '../../../cli/io/cni-plugin.js';
+import { type CniInstallDirectories, installCniPlugin } from '../../../cli/io/cni-plugin.js';
 import { assertDeclared } from '../../runner/declarations.js';
 import { requireRealRoot } from '../requirements.js';
 import { type RunResult, run } from '../shell.js';
@@ -51,7 +51,7 @@ export class PodmanHost {
       if (existsSync(`/${name}`)) symlinkSync(`usr/${name}`, join(this.#folder, 'rootfs', name));
     }
     const [plugins, configurations] = ['plugins', 'net.d'].map((name) => join(this.#folder, name));
-    installCniPlugin({ plugins, configurations } as CniFolders, { hairpin: true });
+    installCniPlugin({ plugins, configurations } as CniInstallDirectories, { hairpin: true });
     const plugin = join(this.#folder, 'plugins/weave-net');
     const state = `WEAVE_SOCKET=${host.socketPath} WEAVE_CNI_STATE=${join(host.folder, 'cni')}`;
     writeFileSync(plugin, readFileSync(plugin, 'utf8').replace('exec', `export ${state}\nexec`));

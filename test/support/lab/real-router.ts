@@ -13,7 +13,7 @@ export const REAL_ROUTER_VARIABLE = 'WEAVE_REAL_ROUTER';
  */
 const AS_FIRST_PROCESS = ['unshare', '--pid', '--fork', '--kill-child', '--mount-proc'];
 
-export interface RealRouterOptions {
+export interface LegacyRouterOptions {
   /** Whether the router serves DNS on 127.0.0.1. */
   readonly names?: boolean;
   /** Whether the test will give the router an IPAM range. */
@@ -21,7 +21,7 @@ export interface RealRouterOptions {
 }
 
 /** Returns a `RouterKind` for the Weave Net 2 `weaver` at `binary`. Requires iptables. */
-export function realRouter(binary: string, options: RealRouterOptions = {}): RouterKind {
+export function legacyRouter(binary: string, options: LegacyRouterOptions = {}): RouterKind {
   const { names = false, allocates = false } = options;
   const naming = names ? ['--dns-listen-address', '127.0.0.1:53'] : ['--no-dns'];
   return {

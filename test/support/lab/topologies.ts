@@ -11,15 +11,15 @@ import { Host, ownRouter, type RouterKind } from './host.js';
 import type { Lab } from './lab.js';
 import {
   addAddresses,
+  defaultUnderlay,
   FAR,
   NEAR,
   type Underlay,
   type UnderlayNetwork,
   underlayAddresses,
-  usualUnderlay,
 } from './underlay.js';
 
-export const BAD_CABLE = join(dirname(fileURLToPath(import.meta.url)), 'bad-cable.js');
+export const LOSSY_LINK_SCRIPT = join(dirname(fileURLToPath(import.meta.url)), 'bad-cable.js');
 
 /**
  * Creates hosts 1 to n on a single Ethernet switch.
@@ -42,13 +42,13 @@ export function switchedHosts(
     underlay?: Underlay | readonly Underlay[];
   } = {},
 ): { hosts: Host[]; switchNetns: string } {
-  const { mtu = 1500, kinds = [], network = NEAR, underlay = usualUnderlay() } = options;
+  const { mtu = 1500, kinds = [], network = NEAR, underlay = defaultUnderlay() } = options;
   const switchNetns = lab.addNetns('switch');
   lab.ip(switchNetns, ['link add br0 type bridge', 'link set br0 up']);
   const hosts: Host[] = [];
   for (let index = 1; index <= count; index += 1) {
     const netns = lab.addNetns(`h${index}`);
-    lab.cable({ netns: switchNetns, device: `h${index}` }, { netns, device: 'eth0' }, mtu);
+    lab.addVethPair({ netns: switchNetns, device: `h${index}` }, { netns, device: 'eth0' }, mtu);
     lab.ip(switchNetns, [`link set h${index} master br0`]);
     const own = typeof underlay === 'string' ? underlay : underlay[index - 1];
     const addresses = underlayAddresses(index, own, network);
@@ -70,12 +70,12 @@ export function routedHosts(
   lab: Lab,
   options: { mtu?: number; masquerade?: boolean; underlay?: Underlay } = {},
 ): { hosts: [Host, Host]; gatewayNetns: string } {
-  const { mtu = 1500, masquerade = false, underlay = usualUnderlay() } = options;
+  const { mtu = 1500, masquerade = false, underlay = defaultUnderlay() } = options;
   const gatewayNetns = lab.addNetns('gateway');
   const left = lab.addNetns('h1');
   const right = lab.addNetns('h2');
-  lab.cable({ netns: gatewayNetns, device: 'left' }, { netns: left, device: 'eth0' }, mtu);
-  lab.cable({ netns: gatewayNetns, device: 'right' }, { netns: right, device: 'eth0' }, mtu);
+  lab.addVethPair({ netns: gatewayNetns, device: 'left' }, { netns: left, device: 'eth0' }, mtu);
+  lab.addVethPair({ netns: gatewayNetns, device: 'right' }, { netns: right, device: 'eth0' }, mtu);
   for (const [device, netns, network] of [
     ['left', left, NEAR],
     ['right', right, FAR],
@@ -116,7 +116,7 @@ export function routedHosts(
  *
  *   h1 198.51.100.1 ══ bad-cable.ts ══ 198.51.100.2 h2
  */
-export async function badlyCabledHosts(
+export async function hostsOnLossyLink(
   lab: Lab,
   faults: { seed: number; lossPercent: number; reorderPercent: number; delayMs?: number },
 ): Promise<[Host, Host]> {
@@ -124,7 +124,7 @@ export async function badlyCabledHosts(
   const { seed, lossPercent, reorderPercent, delayMs = 0 } = faults;
   const faultArgs = [seed, lossPercent, reorderPercent, delayMs];
   const argv = [left, right, 'eth0', ...faultArgs].map(String);
-  const cable = lab.start(left, [process.execPath, BAD_CABLE, ...argv], { label: 'cable' });
+  const cable = lab.start(left, [process.execPath, LOSSY_LINK_SCRIPT, ...argv], { label: 'cable' });
   for (const [index, netns] of [left, right].entries()) {
     await waitFor('cable', 10_000, async () => {
       if (!cable.running()) throw new Error('the cable broke');

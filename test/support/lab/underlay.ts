@@ -2,7 +2,7 @@
  * Underlay addressing for lab hosts: IPv4, IPv6 or dual-stack. Tests that don't choose use the
  * runner's setting, as in `npm test -- e2e --underlay 6`.
  */
-import { familyOf, parseIp } from '../../../core/ip.js';
+import { ipFamily, parseIp } from '../../../core/ip.js';
 
 /** The IP families of a host. With `both`, peers connect to the IPv6 address. */
 export type Underlay = '4' | '6' | 'both';
@@ -12,7 +12,7 @@ export const UNDERLAYS: readonly string[] = ['4', '6', 'both'] satisfies Underla
 /** Environment variable through which the runner passes `--underlay` to the test files. */
 export const UNDERLAY_VARIABLE = 'WEAVE_TEST_UNDERLAY';
 
-export const usualUnderlay = (): Underlay => (process.env[UNDERLAY_VARIABLE] ?? '4') as Underlay;
+export const defaultUnderlay = (): Underlay => (process.env[UNDERLAY_VARIABLE] ?? '4') as Underlay;
 
 /** The address prefixes of one Ethernet segment. Appending a host number gives an address. */
 export interface UnderlayNetwork {
@@ -34,7 +34,7 @@ export const NEAR_SUBNETS = '198.51.100.0/24,2001:db8:1::/64';
  */
 export function underlayAddresses(
   number: number,
-  underlay: Underlay = usualUnderlay(),
+  underlay: Underlay = defaultUnderlay(),
   network = NEAR,
 ): [string, ...string[]] {
   const [ipv4, ipv6] = [`${network.ipv4}${number}`, `${network.ipv6}${number}`];
@@ -44,7 +44,7 @@ export function underlayAddresses(
 
 /** Returns the largest workload packet, in bytes, that fits in one encrypted datagram. */
 export const sealedMtu = (underlayMtu: number): number =>
-  underlayMtu - (usualUnderlay() === '4' ? 88 : 108);
+  underlayMtu - (defaultUnderlay() === '4' ? 88 : 108);
 
 /** Returns `lab.ip` commands that add the addresses to an interface, skipping IPv6 DAD. */
 export function addAddresses(addresses: readonly string[], device: string): string[] {
@@ -60,4 +60,4 @@ export function nftMatch(side: 'saddr' | 'daddr', address: string): string {
   return `${isIpv6Text(address) ? 'ip6' : 'ip'} ${side} ${address}`;
 }
 
-const isIpv6Text = (address: string): boolean => familyOf(parseIp(address)) === 6;
+const isIpv6Text = (address: string): boolean => ipFamily(parseIp(address)) === 6;

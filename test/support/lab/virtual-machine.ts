@@ -7,7 +7,7 @@ import { sendFrame } from '../../../sys/ethernet/packet-socket.js';
 import { withNetns } from '../../../sys/netns.js';
 import { type RunResult, runSync } from '../shell.js';
 import { BROADCAST, ethernet } from '../traffic/frames.js';
-import { patient } from '../wait.js';
+import { generousTimeoutMs } from '../wait.js';
 import { type DHCP_CLIENTS, dhcpClient } from './dhcp-clients.js';
 import type { Host } from './host.js';
 
@@ -34,7 +34,7 @@ export class VirtualMachine {
   switchOn(): void {
     const { lab } = this.host;
     const port = { netns: this.host.netns, device: this.#port };
-    lab.cable(port, { netns: this.netns, device: 'eth0' }, 1376);
+    lab.addVethPair(port, { netns: this.netns, device: 'eth0' }, 1376);
     lab.ip(this.netns, [`link set eth0 address ${this.mac}`]);
     this.#plug();
   }
@@ -64,10 +64,10 @@ export class VirtualMachine {
   }
 
   /** Starts a DHCP client. Returns the milliseconds taken to get an address, or null on timeout. */
-  async ask(
+  async requestLease(
     client: (typeof DHCP_CLIENTS)[number],
     name: string,
-    limitMs = patient(10_000),
+    limitMs = generousTimeoutMs(10_000),
   ): Promise<number | null> {
     const { lab } = this.host;
     const startedMs = performance.now();

@@ -7,7 +7,7 @@
  * Source: seccomp(2), "The sock_fprog structure"; linux/bpf_common.h.
  */
 
-import { declare } from '../../../sys/libc.js';
+import { declareCFunction } from '../../../sys/libc.js';
 import { loadFilter } from './load-filter.js';
 
 const SET_FD_FLAGS = 2;
@@ -27,10 +27,10 @@ const FILTER = [
   [RETURN, 0, 0, ALLOW],
 ] as const;
 
-const fcntl = declare<(fd: number, command: number, flags: number) => number>(
+const fcntl = declareCFunction<(fd: number, command: number, flags: number) => number>(
   'int fcntl(int, int, int)',
 );
-const execvp = declare<(file: string, argv: readonly (string | null)[]) => number>(
+const execvp = declareCFunction<(file: string, argv: readonly (string | null)[]) => number>(
   'int execvp(const char*, const char**)',
 );
 

@@ -71,7 +71,11 @@ export class Workload {
   static plug(host: Host, label: string, cidr: string, mtu: number): Workload {
     const workload = new Workload(host, label, cidr);
     const device = `v${label}`;
-    host.lab.cable({ netns: host.netns, device }, { netns: workload.netns, device: 'ethwe' }, mtu);
+    host.lab.addVethPair(
+      { netns: host.netns, device },
+      { netns: workload.netns, device: 'ethwe' },
+      mtu,
+    );
     host.lab.ip(host.netns, [`link set ${device} master weave`]);
     // Disable checksum offload, because Weave Net 2 captures frames before the kernel fills in
     // checksums.

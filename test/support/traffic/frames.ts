@@ -35,14 +35,14 @@ const macBytes = (mac: string): Buffer => Buffer.from(mac.replaceAll(':', ''), '
 
 export const ipBytes = (address: string): Buffer => Buffer.from(bytesOfIp(parseIp(address)));
 
-export interface Ends {
+export interface AddressPair {
   readonly from: string;
   readonly to: string;
 }
 
 /** Builds an Ethernet frame. `tags` are 802.1Q tags, outermost first. */
 export function ethernet(
-  macs: Ends,
+  macs: AddressPair,
   type: number,
   payload: Uint8Array,
   tags: readonly number[] = [],
@@ -72,7 +72,7 @@ export interface Ipv4Options {
 }
 
 export function ipv4(
-  { from, to }: Ends,
+  { from, to }: AddressPair,
   protocol: number,
   payload: Uint8Array,
   options: Ipv4Options = {},
@@ -94,18 +94,27 @@ export function ipv4(
 }
 
 /** Builds an IPv6 packet. `next` is the protocol number of the first header in `payload`. */
-export function ipv6({ from, to }: Ends, next: number, payload: Uint8Array, hopLimit = 64): Buffer {
+export function ipv6(
+  { from, to }: AddressPair,
+  next: number,
+  payload: Uint8Array,
+  hopLimit = 64,
+): Buffer {
   const start = Buffer.from([0x60, 0, 0, 0]);
   const rest = Buffer.from([next, hopLimit]);
   return Buffer.concat([start, u16(payload.length), rest, ipBytes(from), ipBytes(to), payload]);
 }
 
-function pseudoHeader({ from, to }: Ends, protocol: number, length: number): Buffer {
+function pseudoHeader({ from, to }: AddressPair, protocol: number, length: number): Buffer {
   return Buffer.concat([ipBytes(from), ipBytes(to), u32(length), u32(protocol)]);
 }
 
 /** Builds a UDP datagram. `ips` is used for the checksum's pseudo-header. */
-export function udp(ips: Ends, ports: readonly [number, number], payload: Uint8Array): Buffer {
+export function udp(
+  ips: AddressPair,
+  ports: readonly [number, number],
+  payload: Uint8Array,
+): Buffer {
   const length = 8 + payload.length;
   const bytes = Buffer.concat([u16(ports[0]), u16(ports[1]), u16(length), u16(0), payload]);
   bytes.writeUInt16BE(checksum(pseudoHeader(ips, Protocol.udp, length), bytes) || 0xffff, 6);
@@ -114,7 +123,7 @@ export function udp(ips: Ends, ports: readonly [number, number], payload: Uint8A
 
 /** Builds a TCP segment. `flags` is the header's flags byte and defaults to SYN. */
 export function tcp(
-  ips: Ends,
+  ips: AddressPair,
   ports: readonly [number, number],
   payload: Uint8Array,
   flags = 2,
@@ -129,7 +138,7 @@ export function tcp(
 }
 
 /** Builds an ICMP or ICMPv6 echo request. */
-export function echo(ips: Ends, payload: Uint8Array): Buffer {
+export function echo(ips: AddressPair, payload: Uint8Array): Buffer {
   const isIpv6 = ips.to.includes(':');
   const type = isIpv6 ? 128 : 8;
   const bytes = Buffer.concat([Buffer.from([type, 0, 0, 0]), u16(7), u16(1), payload]);
@@ -163,7 +172,7 @@ export function mldQuery(from: string): Buffer {
 export const ROUTER_ALERT = Buffer.from([Protocol.icmpv6, 0, 5, 2, 0, 0, 1, 0]);
 
 /** Builds an MLDv2 report for the group `address`, with `more` appended after the record. */
-export function mldReport(ips: Ends, address: string, more: Uint8Array): Buffer {
+export function mldReport(ips: AddressPair, address: string, more: Uint8Array): Buffer {
   const record = Buffer.concat([Buffer.from([4, 0, 0, 0]), ipBytes(address)]);
   const bytes = Buffer.concat([Buffer.from([143, 0, 0, 0, 0, 0, 0, 1]), record, more]);
   bytes.writeUInt16BE(checksum(pseudoHeader(ips, Protocol.icmpv6, bytes.length), bytes), 2);
@@ -173,8 +182,8 @@ export function mldReport(ips: Ends, address: string, more: Uint8Array): Buffer 
 export interface ArpFields {
   /** ARP opcode: 1 for a request, 2 for a reply. */
   readonly operation: number;
-  readonly macs: Ends;
-  readonly ips: Ends;
+  readonly macs: AddressPair;
+  readonly ips: AddressPair;
 }
 
 /** Builds an ARP packet followed by `padding`. */
@@ -186,7 +195,7 @@ export function arp({ operation, macs, ips }: ArpFields, padding: Uint8Array): B
 }
 
 /** Builds a neighbour advertisement (RFC 4861) that claims the target address. */
-export function advertisement(ips: Ends, target: string, mac: string): Buffer {
+export function advertisement(ips: AddressPair, target: string, mac: string): Buffer {
   const option = Buffer.concat([Buffer.from([2, 1]), macBytes(mac)]);
   const bytes = Buffer.concat([
     Buffer.from([136, 0, 0, 0, 0x20, 0, 0, 0]),
@@ -201,7 +210,7 @@ export function advertisement(ips: Ends, target: string, mac: string): Buffer {
  * @param mtu Path MTU, for the error types that carry one.
  */
 export function icmpError(
-  ips: Ends,
+  ips: AddressPair,
   [type, code]: readonly [number, number],
   about: Uint8Array,
   mtu = ips.to.includes(':') ? 1280 : 552,
@@ -222,7 +231,7 @@ export const FRAGMENT_HEADER = 44;
  * @param next Protocol number of the first header in `payload`.
  */
 export function ipv6Fragments(
-  ips: Ends,
+  ips: AddressPair,
   next: number,
   payload: Uint8Array,
   cutBytes: number,

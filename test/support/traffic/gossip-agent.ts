@@ -6,7 +6,7 @@
 import { connect } from 'node:net';
 import { fromHex, utf8 } from '../../../core/bytes.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { encodeGossip, TAG } from '../../../mesh/control-message.js';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
 import { systemRandom } from '../../../sys/random.js';
 import { membersOf } from '../members.js';
@@ -18,7 +18,7 @@ const [host = '', channel = '', hex = ''] = process.argv.slice(2);
 const socket = connect({ host, port: 6783 });
 const connection = new Connection(
   {
-    doorkeeper: membersOf(NAME, utf8(process.env['WEAVE_PASSWORD'] ?? '')),
+    credentials: membersOf(NAME, utf8(process.env['WEAVE_PASSWORD'] ?? '')),
     identity: { name: NAME, nickname: 'agent', uid: 1n, shortId: null },
     connId: 1,
     outbound: true,
@@ -39,7 +39,10 @@ function act(): void {
     if (next.type === 'write') socket.write(next.bytes);
     if (next.type !== 'introduced') continue;
     connection.admit(0);
-    connection.send(TAG.gossip, encodeGossip({ channel, source: NAME, payload: fromHex(hex) }));
+    connection.send(
+      CONTROL_TAG.gossip,
+      encodeGossip({ channel, source: NAME, payload: fromHex(hex) }),
+    );
     setTimeout(() => socket.end(), STAY_MS);
   }
 }

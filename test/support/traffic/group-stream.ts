@@ -29,7 +29,7 @@ export async function stream(
   }
 }
 
-export interface Listened {
+export interface MulticastStats {
   /** Time from joining the group to the first datagram, or null if none arrived. */
   readonly firstMs: number | null;
   readonly datagrams: number;
@@ -38,7 +38,7 @@ export interface Listened {
 }
 
 /** Joins a multicast group for `forMs` milliseconds and returns reception statistics. */
-export async function listen(group: string, port: number, forMs: number): Promise<Listened> {
+export async function listen(group: string, port: number, forMs: number): Promise<MulticastStats> {
   const socket = open(group);
   await new Promise<void>((resolve) => socket.bind(port, resolve));
   let [firstMs, datagrams]: [number | null, number] = [null, 0];

@@ -17,7 +17,7 @@ import { connect, type Socket } from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
 import { concatBytes, utf8 } from '../../../core/bytes.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { encodeGossip, TAG } from '../../../mesh/control-message.js';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
 import { Connection } from '../../../mesh/peer/connection.js';
 import { encodeTopology } from '../../../mesh/topology/topology-codec.js';
 import { systemRandom } from '../../../sys/random.js';
@@ -61,7 +61,7 @@ class Session {
           uid: systemRandom.uint64(),
           shortId: 1,
         },
-        doorkeeper: membersOf(this.name, utf8(password)),
+        credentials: membersOf(this.name, utf8(password)),
         minVersion: 1,
         // Use protocol version 2, which requires only the password.
         maxVersion: 2,
@@ -190,12 +190,12 @@ async function topology(): Promise<void> {
     });
     const payload = encodeTopology([own, ...peers]);
     const source = session?.name as PeerName;
-    await session?.say(TAG.gossip, encodeGossip({ channel: 'topology', source, payload }));
+    await session?.say(CONTROL_TAG.gossip, encodeGossip({ channel: 'topology', source, payload }));
     // Broadcast from thousands of sources, each of which needs its own broadcast route.
     for (let i = 0; i < 50; i++) {
       const from = (1 + ((round * 50 + i) % PEERS)) as PeerName;
       const message = { channel: 'words', source: from, payload: utf8(`${round} ${i}`) };
-      await session?.say(TAG.gossipBroadcast, encodeGossip(message));
+      await session?.say(CONTROL_TAG.gossipBroadcast, encodeGossip(message));
     }
   });
 }
@@ -211,7 +211,7 @@ async function invented(): Promise<void> {
   const links = peers.map((peer) => link(peer.name));
   const own = entry(source, { version: 2n ** 40n, connections: linkMap(links) });
   const payload = encodeTopology([own, ...peers]);
-  await session?.say(TAG.gossip, encodeGossip({ channel: 'topology', source, payload }));
+  await session?.say(CONTROL_TAG.gossip, encodeGossip({ channel: 'topology', source, payload }));
   await delay(Math.max(0, endMs - performance.now()));
 }
 
@@ -221,10 +221,13 @@ async function surrogates(): Promise<void> {
   await untilEnd(async (round) => {
     const channel = `channel-${round % 10_000}`;
     const payload = utf8(`${round}`.repeat(100));
-    await session?.say(TAG.gossip, encodeGossip({ channel, source, payload }));
-    await session?.say(TAG.gossipBroadcast, encodeGossip({ channel, source, payload }));
+    await session?.say(CONTROL_TAG.gossip, encodeGossip({ channel, source, payload }));
+    await session?.say(CONTROL_TAG.gossipBroadcast, encodeGossip({ channel, source, payload }));
     const destination = (round % 2 === 0 ? 0 : source) as PeerName;
-    await session?.say(TAG.gossipUnicast, encodeGossip({ channel, source, destination, payload }));
+    await session?.say(
+      CONTROL_TAG.gossipUnicast,
+      encodeGossip({ channel, source, destination, payload }),
+    );
   });
 }
 
@@ -246,9 +249,12 @@ async function deaf(): Promise<void> {
   await untilEnd(async (round) => {
     payload[round % payload.length] = round & 255;
     const channel = `channel-${round % 8}`;
-    await speaker?.say(TAG.gossipBroadcast, encodeGossip({ channel, source, payload }));
+    await speaker?.say(CONTROL_TAG.gossipBroadcast, encodeGossip({ channel, source, payload }));
     const destination = listeners[round % Math.max(1, listeners.length)]?.name as PeerName;
-    await speaker?.say(TAG.gossipUnicast, encodeGossip({ channel, source, destination, payload }));
+    await speaker?.say(
+      CONTROL_TAG.gossipUnicast,
+      encodeGossip({ channel, source, destination, payload }),
+    );
   });
 }
 

@@ -4,10 +4,10 @@
  */
 import { readFileSync } from 'node:fs';
 import { parseMac } from '../../../core/mac.js';
-import { check, libc, sysError } from '../../../sys/libc.js';
+import { checkSyscall, libc, sysError } from '../../../sys/libc.js';
 import { Memory } from '../../../sys/memory.js';
 import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW, setIntOption } from '../../../sys/socket.js';
-import { ipFrame, openChecksum } from '../../unit/fastdp/io/offload/frames.js';
+import { buildIpFrame, pseudoHeaderSum } from '../../unit/fastdp/io/offload/frames.js';
 
 const SOL_PACKET = 263;
 const PACKET_VNET_HDR = 15;
@@ -32,7 +32,7 @@ export function sendLargeFrames(
   segmentBytes: number,
   count: number,
 ): number {
-  const { bytes, ipAt, transportAt, headerBytes } = ipFrame({
+  const { bytes, ipAt, transportAt, headerBytes } = buildIpFrame({
     payload: new Uint8Array(PAYLOAD_BYTES),
   });
   bytes.set(macBytes(destination), 0);
@@ -41,19 +41,23 @@ export function sendLargeFrames(
   memory.bytes.set(bytes, VNET_HEADER_BYTES);
   memory.view.setUint16(
     VNET_HEADER_BYTES + transportAt + 16,
-    openChecksum(bytes, ipAt, transportAt),
+    pseudoHeaderSum(bytes, ipAt, transportAt),
   );
   memory.bytes.set([1, 1], 0);
   for (const [at, value] of [headerBytes, segmentBytes, transportAt, 16].entries()) {
     memory.setShort(2 + at * 2, value);
   }
   const frameBytes = VNET_HEADER_BYTES + bytes.length;
-  const fd = check(libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, 0), 'socket', 'AF_PACKET');
+  const fd = checkSyscall(
+    libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, 0),
+    'socket',
+    'AF_PACKET',
+  );
   try {
     setIntOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
     memory.setShort(frameBytes, AF_PACKET);
     memory.setInt(frameBytes + 4, libc.ifNameToIndex(device));
-    check(libc.bind(fd, memory.address + frameBytes, SOCKADDR_LL_BYTES), 'bind', device);
+    checkSyscall(libc.bind(fd, memory.address + frameBytes, SOCKADDR_LL_BYTES), 'bind', device);
     let sent = 0;
     for (let i = 0; i < count; i++) {
       if (libc.write(fd, memory.address, frameBytes) === frameBytes) sent++;

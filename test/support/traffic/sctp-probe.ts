@@ -9,7 +9,7 @@
  * INIT carries the sender's address as a parameter, so the responder doesn't need the IP header.
  * Source: RFC 9260 3.3.2, 3.3.3, appendix A.
  */
-import { familyOf, type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../core/ip.js';
+import { type Ip, ipBytes, ipFamily, ipFromBytes, isIpv6 } from '../../../core/ip.js';
 import { libc } from '../../../sys/libc.js';
 import { Memory, SOCKADDR_IN_BYTES } from '../../../sys/memory.js';
 import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../../../sys/socket.js';
@@ -88,7 +88,7 @@ export class SctpProbe {
     target.bytes.set(ipBytes(to), isIpv6(to) ? 8 : 4);
     this.#memory.bytes.set(bytes);
     const size = isIpv6(to) ? SOCKADDR_IN6_BYTES : SOCKADDR_IN_BYTES;
-    const fd = this.#sockets[familyOf(to)];
+    const fd = this.#sockets[ipFamily(to)];
     libc.sendto(fd, this.#memory.address, bytes.length, 0, target.address, size);
   }
 }

@@ -28,7 +28,7 @@ const udpSocket = (type: 'udp4' | 'udp6'): UdpSocket =>
     lookup: (address, _options, done) => done(null, address, type === 'udp4' ? 4 : 6),
   }).on('error', () => {});
 
-export class Station {
+export class NamespaceSockets {
   /** Accepted TCP connections, each of which echoes its input. */
   readonly accepted: Socket[] = [];
   /**

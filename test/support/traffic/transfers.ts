@@ -21,11 +21,11 @@ export const ENGINES: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** Loss and reordering rates for the lossy link tests. */
-export const BAD_CABLE = { lossPercent: 1, reorderPercent: 2 } as const;
+export const LOSSY_LINK_RATES = { lossPercent: 1, reorderPercent: 2 } as const;
 
 /** The data plane section of a router's report. */
 export interface DataPlaneReport {
-  readonly KeyChanges: number;
+  readonly Rekeys: number;
   readonly DatagramsSealed: number;
   readonly DatagramsOpened: number;
   readonly Offloads: readonly { readonly Name: string; readonly Enabled: boolean }[];

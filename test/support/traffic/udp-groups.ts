@@ -5,7 +5,7 @@
  */
 import { createSocket, type Socket } from 'node:dgram';
 import { setTimeout as delay } from 'node:timers/promises';
-import { check, libc } from '../../../sys/libc.js';
+import { checkSyscall, libc } from '../../../sys/libc.js';
 import { SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK, setIntOption } from '../../../sys/socket.js';
 import { seededBytes } from './garbage.js';
 
@@ -56,7 +56,7 @@ export async function exchangeGroups(host: string, port: number): Promise<Groups
 
 function openGrouping(isIpv6: boolean, segmentBytes: number, df: boolean): Socket {
   const type = SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK;
-  const fd = check(libc.socket(isIpv6 ? AF_INET6 : AF_INET, type, 0), 'socket', 'UDP');
+  const fd = checkSyscall(libc.socket(isIpv6 ? AF_INET6 : AF_INET, type, 0), 'socket', 'UDP');
   setIntOption(fd, SOL_UDP, UDP_SEGMENT, segmentBytes);
   if (df && !isIpv6) setIntOption(fd, IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DO);
   const socket = createSocket(isIpv6 ? 'udp6' : 'udp4');

@@ -4,7 +4,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { isPlain, type JudgedHost, judgeHosts } from '../../../api/host-health.js';
+import {
+  assessHostHealth,
+  type HostHealth,
+  isUnencryptedConnection,
+} from '../../../api/host-health.js';
 import type { Report } from '../../../api/report.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 
@@ -84,11 +88,11 @@ function reportOf(neighbours: readonly Neighbour[]): Report {
 const established = { state: 'established' } as const;
 const refused = { state: 'failed', code: 'tcp-econnrefused' } as const;
 
-function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): JudgedHost {
-  const [self, other, ...more] = judgeHosts(reportOf([{ nickname: 'two', ...neighbour }]));
+function evaluateNeighbour(neighbour: Omit<Neighbour, 'nickname'>): HostHealth {
+  const [self, other, ...more] = assessHostHealth(reportOf([{ nickname: 'two', ...neighbour }]));
   assert.equal(self?.state, 'self');
   assert.deepEqual(more, []);
-  return other as JudgedHost;
+  return other as HostHealth;
 }
 
 test('maps each connection state to a host state, a severity and a reason', () => {
@@ -124,8 +128,8 @@ test('maps each connection state to a host state, a severity and a reason', () =
 test("assumes the network's encryption setting until the overlay has established a path", () => {
   assert.deepEqual(
     [null, { name: 'sleeve' }, { mtu: 1412 }, { mtu: 1412, encrypted: true }].map((attributes) => [
-      isPlain(attributes, true),
-      isPlain(attributes, false),
+      isUnencryptedConnection(attributes, true),
+      isUnencryptedConnection(attributes, false),
     ]),
     [
       [false, true],
@@ -138,7 +142,7 @@ test("assumes the network's encryption setting until the overlay has established
 
 test('ignores a peer address that points to the local host', () => {
   const own = { state: 'failed', code: 'connected-to-self', nickname: '' };
-  const hosts = judgeHosts(reportOf([{ ...own, isUnknown: true }]));
+  const hosts = assessHostHealth(reportOf([{ ...own, isUnknown: true }]));
   assert.deepEqual(
     hosts.map(({ state }) => state),
     ['self'],
@@ -150,13 +154,13 @@ test('shows the nickname of an offline member that this router has never connect
   const report = reportOf([{ nickname: '', absent: 5 }]);
   const Hosts = [{ Peer: '82:00:00:00:01:00', NickName: 'two' }];
   const WeaveNet = { ...report.WeaveNet, Members: { Hosts } };
-  assert.equal(judgeHosts({ ...report, WeaveNet } as never)[1]?.nickname, 'two');
+  assert.equal(assessHostHealth({ ...report, WeaveNet } as never)[1]?.nickname, 'two');
 });
 
 test('does not list a removed host that keeps trying to connect', () => {
   const calls = { state: 'failed', code: 'peer-removed', outbound: false };
   for (const nickname of ['thief', '']) {
-    const hosts = judgeHosts(reportOf([{ nickname, ...calls, isUnknown: nickname === '' }]));
+    const hosts = assessHostHealth(reportOf([{ nickname, ...calls, isUnknown: nickname === '' }]));
     assert.equal(hosts.length, 1);
   }
 });
@@ -164,12 +168,12 @@ test('does not list a removed host that keeps trying to connect', () => {
 test('does not list a non-member whose inbound connection was rejected', () => {
   const calls = { nickname: '', state: 'failed', outbound: false, isUnknown: true };
   for (const code of ['wrong-password', 'new-password', 'version-mismatch']) {
-    assert.equal(judgeHosts(reportOf([{ ...calls, code }])).length, 1, code);
+    assert.equal(assessHostHealth(reportOf([{ ...calls, code }])).length, 1, code);
   }
 });
 
 test('lists each host once, even if it has several connections', () => {
-  const hosts = judgeHosts(
+  const hosts = assessHostHealth(
     reportOf([
       { nickname: 'zoe', ...established },
       { nickname: 'ann', ...established },
@@ -198,42 +202,49 @@ test('lists each host once, even if it has several connections', () => {
     WeaveNet: { ...report.WeaveNet, Connections: [{ ...extra, RoundTrip: null }, extra] },
   } as Report;
   assert.deepEqual(
-    judgeHosts(twice).map(({ state }) => state),
+    assessHostHealth(twice).map(({ state }) => state),
     ['self', 'connected'],
   );
 });
 
 test('suggests weave rmpeer for an unreachable host whose nickname is used by another host', () => {
   const former = { nickname: 'two', absent: 60 };
-  const [, first, second] = judgeHosts(reportOf([former, { nickname: 'two', ...established }]));
+  const [, first, second] = assessHostHealth(
+    reportOf([former, { nickname: 'two', ...established }]),
+  );
   assert.match(
     `${first?.fault} -> ${first?.fix}`,
     /^unreachable for 1 min; another host has the same nickname -> .*'weave rmpeer 82:00:/,
   );
   assert.deepEqual([second?.level, second?.fix], ['ok', null]);
-  assert.equal(judgeHosts(reportOf([former, { nickname: 'x', ...established }]))[1]?.fix, null);
+  assert.equal(
+    assessHostHealth(reportOf([former, { nickname: 'x', ...established }]))[1]?.fix,
+    null,
+  );
 });
 
 test('suggests weave forget for a configured peer that has never responded', () => {
   const peer = { nickname: 'two', ...refused, address: '192.0.2.7:6783' };
-  const [, unknown] = judgeHosts(reportOf([{ ...peer, isUnknown: true }]));
+  const [, unknown] = assessHostHealth(reportOf([{ ...peer, isUnknown: true }]));
   assert.match(`${unknown?.fix}`, /weave launch.* 'weave forget 192\.0\.2\.7' here$/);
-  const [, known] = judgeHosts(reportOf([peer]));
+  const [, known] = assessHostHealth(reportOf([peer]));
   assert.match(`${known?.fix}`, /weave launch.* 'weave join-token' prints here$/);
 });
 
 test('on a password mismatch, advises the new host to join the existing network', () => {
   const stranger = { nickname: 'new', state: 'failed', isUnknown: true, address: '192.0.2.7:6783' };
   for (const code of ['wrong-password', 'password-only-theirs']) {
-    const alone = judgeHosts(reportOf([{ ...stranger, code }]));
+    const alone = assessHostHealth(reportOf([{ ...stranger, code }]));
     assert.match(`${alone[1]?.fix}`, /join-token' on 192\.0\.2\.7; .* command on this host\./);
     const left = { nickname: 'two', absent: 9 };
-    const cutOff = judgeHosts(reportOf([left, { ...left, nickname: 'x' }, { ...stranger, code }]));
+    const cutOff = assessHostHealth(
+      reportOf([left, { ...left, nickname: 'x' }, { ...stranger, code }]),
+    );
     assert.match(
       `${cutOff[3]?.fix}`,
       /whose network you want to keep \(this host or 192\.0\.2\.7\); /,
     );
-    const both = judgeHosts(
+    const both = assessHostHealth(
       reportOf([
         { nickname: 'two', ...established },
         { ...stranger, code },
@@ -254,7 +265,7 @@ test('reports a fault when a stopped host reconnects with a different password',
     Attrs: null,
   };
   const extra = { Address: call.Address, ErrorCode: 'wrong-password', Peer: null };
-  const [, host] = judgeHosts({
+  const [, host] = assessHostHealth({
     ...report,
     Router: { ...Router, Connections: [...(Router.Connections ?? []), call] },
     WeaveNet: { ...WeaveNet, Connections: [...(WeaveNet?.Connections ?? []), extra] },

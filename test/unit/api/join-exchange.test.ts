@@ -3,22 +3,22 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import {
-  answerHost,
-  askRouter,
   JOIN_GREETING,
   JoinExchange,
   type JoinIssuer,
   type JoinOutcome,
   JoinRefusal,
   type NetworkSecrets,
+  runJoinInitiator,
+  runJoinResponder,
 } from '../../../api/join-exchange.js';
 import { formatJoinToken, type JoinToken, parseJoinToken } from '../../../api/join-token.js';
 import { concatBytes, utf8 } from '../../../core/bytes.js';
 import type { AgreementKey } from '../../../core/crypto/agreement-key.js';
 import { deriveKey } from '../../../core/crypto/cpace.js';
-import { HostKey, hostIdOf } from '../../../core/crypto/host-key.js';
+import { computeHostId, HostKey } from '../../../core/crypto/host-key.js';
 import { KEM_PUBLIC_KEY_BYTES } from '../../../core/crypto/ml-kem.js';
-import { KeyPurpose, MEET, NoiseHandshake } from '../../../core/crypto/noise.js';
+import { KeyPurpose, NoiseHandshake, XX_PATTERN } from '../../../core/crypto/noise.js';
 import { ProtocolError } from '../../../core/errors.js';
 import { peerNameFromNumber } from '../../../core/peer-name.js';
 import { systemRandom } from '../../../sys/random.js';
@@ -33,20 +33,20 @@ const NEWCOMER = identityOf(2);
 const TOKEN: JoinToken = {
   id: systemRandom.bytes(8),
   secret: systemRandom.bytes(16),
-  issuer: hostIdOf(ISSUER.name, ISSUER.hostKey.publicKey),
+  issuer: computeHostId(ISSUER.name, ISSUER.hostKey.publicKey),
 };
 const NOTHING = new Uint8Array(0);
 
 const router = (changes: Partial<JoinIssuer> = {}): JoinExchange<JoinOutcome> =>
   new JoinExchange(
-    answerHost(
-      { identity: ISSUER, find: () => TOKEN.secret, letIn: () => SECRETS, ...changes },
+    runJoinResponder(
+      { identity: ISSUER, find: () => TOKEN.secret, admit: () => SECRETS, ...changes },
       systemRandom,
     ),
   );
 
 const newcomer = (token = TOKEN): JoinExchange<NetworkSecrets> =>
-  new JoinExchange(askRouter(token, NEWCOMER, systemRandom));
+  new JoinExchange(runJoinInitiator(token, NEWCOMER, systemRandom));
 
 /**
  * Runs the exchange between a router and a joining host, and returns the secrets that the host
@@ -91,11 +91,11 @@ test('completes the join exchange when data arrives one byte at a time', () => {
 
 test('the router learns the name and authenticated public key of the joining host', () => {
   const seen: unknown[] = [];
-  const letIn: JoinIssuer['letIn'] = (id, host) => {
+  const admit: JoinIssuer['admit'] = (id, host) => {
     seen.push(id, host);
     return SECRETS;
   };
-  join(router({ letIn }));
+  join(router({ admit }));
   const { name, hostKey } = NEWCOMER;
   assert.deepEqual(seen, [TOKEN.id, { name, publicKey: hostKey.publicKey }]);
 });
@@ -109,7 +109,7 @@ test('a rejected host receives the reason why its token was refused', () => {
   assert.throws(() => join(because(JoinRefusal.usedUp)), refused(/already been used/));
   assert.throws(() => join(because(JoinRefusal.replaced)), refused(/token is no longer valid/));
   // The token is used up between the host's first and last messages.
-  const late = router({ letIn: () => JoinRefusal.usedUp });
+  const late = router({ admit: () => JoinRefusal.usedUp });
   assert.throws(() => join(late), refused(/already been used/));
   assert.equal(late.result, 'refused');
 });
@@ -121,8 +121,8 @@ test('rejects a host that has the token secret but sends an invalid ML-KEM key',
   const own = { publicKey: new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff) } as AgreementKey;
   const psks = [deriveKey(TOKEN.secret, KeyPurpose.join)];
   const hello = new NoiseHandshake(
-    { ...MEET, messages: ['psk e s'] },
-    { initiator: true, prologue: head, own, psks, random: systemRandom },
+    { ...XX_PATTERN, messages: ['psk e s'] },
+    { initiator: true, prologue: head, localStatic: own, psks, random: systemRandom },
   ).write();
   const responder = router();
   const length = Uint8Array.of(hello.length >> 8, hello.length & 0xff);
@@ -135,8 +135,8 @@ test('both sides abort the join exchange when the token secret is wrong', () => 
   const other = { ...TOKEN, secret: systemRandom.bytes(16) };
   assert.throws(() => join(router(), newcomer(other)), { code: 'join-refused' });
   // The router sends only a refusal to a host with the wrong secret.
-  const letIn = () => assert.fail('let in');
-  const responder = router({ letIn });
+  const admit = () => assert.fail('let in');
+  const responder = router({ admit });
   const answer = responder.handleBytes(newcomer(other).handleBytes());
   assert.deepEqual(answer, concatBytes(JOIN_GREETING, Uint8Array.of(JoinRefusal.unknownToken)));
   assert.equal(responder.result, 'refused');

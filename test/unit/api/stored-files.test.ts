@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { removeStoredFiles, storedFiles } from '../../../api/io/stored-files.js';
+import { listStateFiles, removeStateFiles } from '../../../api/io/stored-files.js';
 
 test('finds all state files and their backups, but not the lock file', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'stored-files-'));
@@ -12,12 +12,12 @@ test('finds all state files and their backups, but not the lock file', (t) => {
   const stored = ['state.json', 'ipam.json.other-range-1', 'data.db', '-netdata.db', 'host-key'];
   for (const prefix of ['weave', '']) {
     const path = `${folder}/${prefix}`;
-    assert.deepEqual(storedFiles(path), []);
+    assert.deepEqual(listStateFiles(path), []);
     for (const name of [...stored, 'lock', 'notes.txt']) writeFileSync(path + name, '');
-    assert.deepEqual(storedFiles(path).sort(), stored.map((name) => path + name).sort());
+    assert.deepEqual(listStateFiles(path).sort(), stored.map((name) => path + name).sort());
     for (const name of [...stored, 'lock', 'notes.txt']) rmSync(path + name);
   }
-  assert.deepEqual(storedFiles(join(folder, 'absent/weave')), []);
+  assert.deepEqual(listStateFiles(join(folder, 'absent/weave')), []);
 });
 
 test('removes keys that a killed router copied for its dry run', (t) => {
@@ -25,6 +25,6 @@ test('removes keys that a killed router copied for its dry run', (t) => {
   t.after(() => rmSync(folder, { recursive: true }));
   mkdirSync(join(folder, 'weaverehearsal'));
   writeFileSync(join(folder, 'weaverehearsal', 'host-key'), '');
-  assert.deepEqual(removeStoredFiles(join(folder, 'weave')), []);
+  assert.deepEqual(removeStateFiles(join(folder, 'weave')), []);
   assert.deepEqual(readdirSync(folder), []);
 });

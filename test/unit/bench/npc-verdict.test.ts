@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ChurnResult } from '../../../bench/npc/churn.js';
-import { judgeChurn } from '../../../bench/soak/npc-verdict.js';
+import { evaluateChurnResult } from '../../../bench/soak/npc-verdict.js';
 
 const HEALTHY: ChurnResult = {
   changes: 1000,
@@ -20,7 +20,7 @@ const HEALTHY: ChurnResult = {
 };
 
 const failed = (change: Partial<ChurnResult>): string[] =>
-  judgeChurn({ ...HEALTHY, ...change })
+  evaluateChurnResult({ ...HEALTHY, ...change })
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);
 

@@ -4,19 +4,19 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { ratioTo } from '../../../bench/report/targets.js';
-import { type Machine, mediansOf, type Sample } from '../../../bench/sample.js';
+import { type BenchSample, computeMedians, type MachineInfo } from '../../../bench/sample.js';
 import { projectRoot } from '../../support/vectors.js';
 
 const read = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
 const { machine, samples } = JSON.parse(read('bench/results/latest.json')) as {
-  machine: Machine;
-  samples: Sample[];
+  machine: MachineInfo;
+  samples: BenchSample[];
 };
 const bullet = /^- \*\*Fast\.\*\*.*(?:\n {2}.*)*/m.exec(read('README.md'))?.[0] ?? '';
 const claim = bullet.replaceAll(/\s+/g, ' ');
 
 const gbits = (system: string): string =>
-  ((mediansOf(samples, system).tcp1Mbps ?? Number.NaN) / 1000).toFixed(1);
+  ((computeMedians(samples, system).tcp1Mbps ?? Number.NaN) / 1000).toFixed(1);
 const ratio = (system: string, competitor: string): string | undefined =>
   ratioTo(samples, system, 'tcp1Mbps', competitor)?.toFixed(1);
 

@@ -1,15 +1,28 @@
 /** Tests how benchmark samples are reduced to medians, ratios and target verdicts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ratioToField, ratioToVxlan, targetsOf } from '../../../bench/report/targets.js';
-import { mediansOf, noValues, type Sample, type Values } from '../../../bench/sample.js';
+import {
+  evaluatePerformanceTargets,
+  ratioToBestCompetitor,
+  ratioToVxlan,
+} from '../../../bench/report/targets.js';
+import {
+  type BenchMetricValues,
+  type BenchSample,
+  computeMedians,
+  emptyMetricValues,
+} from '../../../bench/sample.js';
 
-const sample = (system: string, round: number, values: Partial<Values>): Sample => ({
+const sample = (
+  system: string,
+  round: number,
+  values: Partial<BenchMetricValues>,
+): BenchSample => ({
   system,
   round,
   otherShare: 0,
   notes: [],
-  values: { ...noValues(), ...values },
+  values: { ...emptyMetricValues(), ...values },
 });
 
 const NO_MICRO = { heapMbPerMillionFrames: null, residentMbHundredPeers: null };
@@ -21,13 +34,13 @@ test('benchmark medians exclude failed measurements', () => {
     sample('tinc', 3, { tcp1Mbps: 1000 }),
     sample('nebula', 1, { tcp1Mbps: 5 }),
   ];
-  assert.equal(mediansOf(samples, 'tinc').tcp1Mbps, 900);
-  assert.equal(mediansOf(samples, 'tinc').smallFps, null);
-  assert.equal(mediansOf(samples, 'openvpn').tcp1Mbps, null);
+  assert.equal(computeMedians(samples, 'tinc').tcp1Mbps, 900);
+  assert.equal(computeMedians(samples, 'tinc').smallFps, null);
+  assert.equal(computeMedians(samples, 'openvpn').tcp1Mbps, null);
 });
 
 /** Samples in which the machine is twice as fast in round 2. This must not affect the ratios. */
-const drifting: Sample[] = [1, 2].flatMap((round) => [
+const drifting: BenchSample[] = [1, 2].flatMap((round) => [
   sample('vxlan', round, { tcp1Mbps: 15_000 * round, floodMeanMs: 0.02 }),
   sample('ours-kernel', round, { tcp1Mbps: 14_000 * round, floodMeanMs: 0.04 }),
   sample('ours-kernel-ipv6', round, { tcp1Mbps: 13_500 * round }),
@@ -52,8 +65,8 @@ const drifting: Sample[] = [1, 2].flatMap((round) => [
 
 test('benchmark ratios compare results from the same round', () => {
   assert.equal(ratioToVxlan(drifting, 'ours-plain', 'tcp1Mbps'), 0.6);
-  assert.equal(ratioToField(drifting, 'ours-aes', 'tcp1Mbps', 'more'), 5);
-  assert.equal(ratioToField(drifting, 'tinc', 'floodMeanMs', 'less'), 0.1 / 0.09);
+  assert.equal(ratioToBestCompetitor(drifting, 'ours-aes', 'tcp1Mbps', 'more'), 5);
+  assert.equal(ratioToBestCompetitor(drifting, 'tinc', 'floodMeanMs', 'less'), 0.1 / 0.09);
   // If one round has no baseline result, only the other round is used.
   const cut = drifting.filter(({ system, round }) => system !== 'vxlan' || round === 2);
   assert.equal(ratioToVxlan(cut, 'ours-plain', 'tcp1Mbps'), 0.6);
@@ -61,7 +74,7 @@ test('benchmark ratios compare results from the same round', () => {
 });
 
 test('each performance target is reported as reached, missed or not measured', () => {
-  const verdicts = targetsOf(drifting, NO_MICRO).map(({ reached }) => reached);
+  const verdicts = evaluatePerformanceTargets(drifting, NO_MICRO).map(({ reached }) => reached);
   // 6500/15000, 6500/1300, 3000/2000, 9000/15000, kernel 14/15 and 0.04/0.02, 2600/1000,
   // over IPv6 - and 13.5/14, 150/80, 0.0899/0.09, 25 ms, -, 95 MB, -
   assert.deepEqual(verdicts, [
@@ -69,7 +82,7 @@ test('each performance target is reported as reached, missed or not measured', (
     ...[false, true, false, null, true, null],
   ]);
   const micro = { heapMbPerMillionFrames: 0.2, residentMbHundredPeers: 150 };
-  const withMicro = targetsOf(drifting, micro).map(({ reached }) => reached);
+  const withMicro = evaluatePerformanceTargets(drifting, micro).map(({ reached }) => reached);
   assert.deepEqual([withMicro[12], withMicro[14]], [true, false]);
-  assert.ok(targetsOf([], NO_MICRO).every(({ reached }) => reached === null));
+  assert.ok(evaluatePerformanceTargets([], NO_MICRO).every(({ reached }) => reached === null));
 });

@@ -1,7 +1,7 @@
 /** Tests the evaluation of soak test samples. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fitLine, judge, type SoakSample } from '../../../bench/soak/verdict.js';
+import { evaluateSoakSamples, fitLine, type SoakSample } from '../../../bench/soak/verdict.js';
 import { SeededNumbers } from '../../support/traffic/garbage.js';
 
 /** Returns 40 healthy samples that span one hour. `change` overrides fields to inject a failure. */
@@ -22,7 +22,7 @@ function samples(change: (at: number) => Partial<SoakSample> = () => ({})): Soak
 }
 
 const failed = (list: readonly SoakSample[]): string[] =>
-  judge(list)
+  evaluateSoakSamples(list)
     .filter(({ ok }) => !ok)
     .map(({ what }) => what);
 

@@ -8,10 +8,10 @@ import { type AddressInfo, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { answerHost, JoinExchange, JoinRefusal } from '../../../api/join-exchange.js';
+import { JoinExchange, JoinRefusal, runJoinResponder } from '../../../api/join-exchange.js';
 import { formatJoinToken } from '../../../api/join-token.js';
-import { askToJoin } from '../../../cli/io/join.js';
-import { hostIdOf } from '../../../core/crypto/host-key.js';
+import { redeemJoinToken } from '../../../cli/io/join.js';
+import { computeHostId } from '../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { systemRandom } from '../../../sys/random.js';
 import { hostKeyOf } from '../../support/members.js';
@@ -24,16 +24,17 @@ async function network(t: TestContext, refusal: JoinRefusal | null = null) {
   t.after(() => rmSync(folder, { recursive: true }));
   const identity = { name: 1 as PeerName, hostKey: hostKeyOf(1 as PeerName) };
   const [id, secret] = [systemRandom.bytes(8), systemRandom.bytes(16)];
-  const issuer = { identity, find: () => secret, letIn: () => refusal ?? SECRETS };
+  const issuer = { identity, find: () => secret, admit: () => refusal ?? SECRETS };
   const server = createServer((socket) => {
-    const exchange = new JoinExchange(answerHost(issuer, systemRandom));
+    const exchange = new JoinExchange(runJoinResponder(issuer, systemRandom));
     socket.on('data', (chunk) => socket.write(exchange.handleBytes(chunk)));
   });
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
   t.after(() => server.close());
-  const token = { id, secret, issuer: hostIdOf(identity.name, identity.hostKey.publicKey) };
+  const token = { id, secret, issuer: computeHostId(identity.name, identity.hostKey.publicKey) };
   const peer = `127.0.0.1:${(server.address() as AddressInfo).port}`;
-  const ask = (dbPrefix: string) => askToJoin(peer, formatJoinToken(token), { name, dbPrefix });
+  const ask = (dbPrefix: string) =>
+    redeemJoinToken(peer, formatJoinToken(token), { name, dbPrefix });
   return { folder, ask };
 }
 

@@ -1,8 +1,8 @@
 /** Tests that `weave bugreport` redacts secrets, and tests the output of `weave top`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { collect, lastLines } from '../../../cli/io/collect-bugreport.js';
-import { HIDDEN } from '../../../cli/redact-bugreport.js';
+import { collectHostDiagnostics, lastLines } from '../../../cli/io/collect-bugreport.js';
+import { REDACTED } from '../../../cli/redact-bugreport.js';
 import { fixture } from './fixture.js';
 
 /** Sample secrets, each of which matches `LEAKS`. */
@@ -61,11 +61,11 @@ function hostFullOfSecrets() {
 }
 
 test('the bug report redacts every secret and keeps the diagnostic data', () => {
-  const sections = new Map(collect(hostFullOfSecrets()));
+  const sections = new Map(collectHostDiagnostics(hostFullOfSecrets()));
   for (const [title, content] of sections) assert.doesNotMatch(content, LEAKS, title);
   const settings = sections.get('/etc/weave/weave.yaml') ?? '';
   assert.match(settings, /^port: 6783\npeers: \[host2, 192\.0\.2\.3\]\nmtu: 1400\n/);
-  assert.match(settings, new RegExp(`^psk: ${HIDDEN}$`, 'm'));
+  assert.match(settings, new RegExp(`^psk: ${REDACTED}$`, 'm'));
   assert.match(settings, /^cipher: aegis-128l$/m);
   const log = sections.get('/var/log/weave.log') ?? '';
   assert.ok(log.startsWith(GOOD_LOG.join('\n')), log.slice(0, 500));

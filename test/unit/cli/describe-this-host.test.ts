@@ -18,7 +18,7 @@ type Hosts = readonly ReturnType<typeof named>[];
  * Runs `describeThisHost` against a sequence of router states. The last state repeats indefinitely.
  */
 async function describe(
-  states: readonly { own: string | null; isComing?: boolean; hosts?: Hosts; peers?: number }[],
+  states: readonly { own: string | null; isPending?: boolean; hosts?: Hosts; peers?: number }[],
   resolve: (name: string) => string | null = () => null,
 ): Promise<string | null> {
   let nowMs = 0;
@@ -26,7 +26,7 @@ async function describe(
   const report = (): Report => {
     const {
       own,
-      isComing = false,
+      isPending = false,
       hosts = [],
       peers = 0,
     } = states[calls] ?? states.at(-1) ?? { own: null };
@@ -34,7 +34,7 @@ async function describe(
     return {
       Router: { Name: 'host1', Connections: Array(peers).fill({ State: 'established' }) },
       DNS: {},
-      WeaveNet: { Hosts: hosts, OwnAddress: { Address: own, IsComing: isComing } },
+      WeaveNet: { Hosts: hosts, OwnAddress: { Address: own, IsPending: isPending } },
     } as unknown as Report;
   };
   const context = {
@@ -53,7 +53,7 @@ async function describe(
 test('waits for an address, a DNS name and a peer, then suggests pinging the peer by name', async () => {
   const both = [named(1), named(2)];
   const states = [
-    { own: null, isComing: true },
+    { own: null, isPending: true },
     { own: '10.32.0.1', peers: 1 },
     { own: '10.32.0.1', peers: 1, hosts: [named(1)] },
     { own: '10.32.0.1', peers: 1, hosts: both },
@@ -71,5 +71,5 @@ test('describes a host that has no peers, no overlay address, or a pending addre
   const alone = { own: '10.32.0.1', hosts: [named(1)] };
   assert.equal(await describe([alone]), 'This host is 10.32.0.1, p1.weave.local.');
   assert.equal(await describe([{ own: null }]), null);
-  assert.match((await describe([{ own: null, isComing: true }])) ?? '', /no overlay address yet/);
+  assert.match((await describe([{ own: null, isPending: true }])) ?? '', /no overlay address yet/);
 });

@@ -1,11 +1,11 @@
 /** Tests that `weave doctor` reports each fault together with its fix. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { FAULT_CODES, faultOf } from '../../../api/faults.js';
-import { type Finding, fault } from '../../../api/findings.js';
+import { describeFault, FAULT_CODES } from '../../../api/faults.js';
+import { type Finding, faultFinding } from '../../../api/findings.js';
 import type { Report } from '../../../api/report.js';
 import { diagnose } from '../../../cli/doctor/checks.js';
-import type { Sources } from '../../../cli/doctor/sources.js';
+import type { DoctorSources } from '../../../cli/doctor/sources.js';
 import { CommandFailure } from '../../../cli/exit.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { runOk } from '../../support/shell.js';
@@ -13,24 +13,24 @@ import { fixture } from './fixture.js';
 
 const ROUTER = { IPAM: {}, DNS: { Domain: 'weave.local.', Address: '10.2.1.1:53' } };
 
-const HEALTHY: Sources = {
+const HEALTHY: DoctorSources = {
   hasTun: () => true,
   lastFault: () => null,
   bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
   isMeshPortInUse: () => false,
-  forwardingSwitch: () => null,
+  disabledForwardingSysctl: () => null,
   hasDefaultRoute: () => true,
-  hasStrictRoutes: () => false,
-  servedPorts: () => [],
+  hasStrictRpFilter: () => false,
+  listeningPorts: () => [],
   hasUfw: () => false,
   report: async () => ({ ...emptyReport(), ...ROUTER }) as unknown as Report,
-  notReady: async () => null,
+  notReadyReason: async () => null,
   allocator: async () => [],
   attachments: async () => [],
-  askPacketFilter: async () => [],
+  probeFirewall: async () => [],
   askName: async () => [],
   resolve: async () => null,
-  callPeer: async () => null,
+  probePeer: async () => null,
   leftovers: () => [],
 };
 
@@ -53,13 +53,16 @@ function withConnection(code: string, State = 'failed', reason: string | null = 
   };
 }
 
-async function problemsIn(sources: Partial<Sources>, peer: string | null = null) {
+async function problemsIn(sources: Partial<DoctorSources>, peer: string | null = null) {
   const findings = await diagnose({ ...HEALTHY, ...sources }, peer, true);
   return findings.filter(({ state }) => state !== 'ok');
 }
 
 /** Returns the only finding that is not OK, and fails unless there is exactly one. */
-async function problemIn(sources: Partial<Sources>, peer: string | null = null): Promise<Finding> {
+async function problemIn(
+  sources: Partial<DoctorSources>,
+  peer: string | null = null,
+): Promise<Finding> {
   const problems = await problemsIn(sources, peer);
   assert.equal(problems.length, 1, JSON.stringify(problems));
   return problems[0] as Finding;
@@ -73,8 +76,8 @@ test('weave doctor reports a duplicate address once, with a fix', async () => {
   const report = { ...emptyReport(), ...ROUTER, WeaveNet } as unknown as Report;
   const problem = await problemIn({
     report: async () => report,
-    notReady: async () => `${conflict}\n`,
-    allocator: async () => [{ ...fault('addresses', text), fix }],
+    notReadyReason: async () => `${conflict}\n`,
+    allocator: async () => [{ ...faultFinding('addresses', text), fix }],
   });
   assert.deepEqual([problem.about, problem.fix], ['addresses', fix]);
 });
@@ -84,8 +87,8 @@ test('weave doctor finds no faults on a healthy host', async () => {
 });
 
 test('weave doctor marks a check as unknown when its data source fails', async () => {
-  const refusal = { isAnswer: false, chain: null, rule: null, isRouted: true };
-  const scenarios: readonly Partial<Sources>[] = [
+  const refusal = { isReply: false, chain: null, rule: null, isRouted: true };
+  const scenarios: readonly Partial<DoctorSources>[] = [
     {},
     { report: async () => null },
     {
@@ -96,11 +99,11 @@ test('weave doctor marks a check as unknown when its data source fails', async (
     // The firewall type is only checked when a packet is rejected.
     {
       report: async () => withConnection('tcp-etimedout'),
-      askPacketFilter: async (packets) => packets.map(() => ({ refusal, source: null })),
+      probeFirewall: async (packets) => packets.map(() => ({ refusal, source: null })),
     },
     {
       report: async () => withConnection('tcp-etimedout'),
-      askPacketFilter: async (packets) =>
+      probeFirewall: async (packets) =>
         packets.map(() => ({ refusal: { ...refusal, chain: 'ip filter INPUT' }, source: null })),
     },
   ];
@@ -137,7 +140,7 @@ test('weave doctor reports local faults such as a missing TUN device or a stoppe
 
 test('weave doctor treats disabled IP forwarding as healthy and shows how to enable it', async () => {
   const findings = await diagnose(
-    { ...HEALTHY, forwardingSwitch: () => 'net.ipv4.ip_forward' },
+    { ...HEALTHY, disabledForwardingSysctl: () => 'net.ipv4.ip_forward' },
     ...([null, true] as const),
   );
   const [finding] = findings.filter(({ about }) => about === 'forwarding');
@@ -147,7 +150,7 @@ test('weave doctor treats disabled IP forwarding as healthy and shows how to ena
 test('weave doctor reports packet loss and a path MTU below the bridge MTU', async () => {
   const base = withConnection('', 'established');
   const [connection] = base.Router.Connections ?? [];
-  const withPath = (mtu: number, LossPercent: number): Partial<Sources> => ({
+  const withPath = (mtu: number, LossPercent: number): Partial<DoctorSources> => ({
     report: async () =>
       ({
         ...base,
@@ -171,8 +174,8 @@ test('weave doctor reports only the root cause when the host cannot reach any pe
   ] as const) {
     const problem = await problemIn({
       report: async () => withConnection(code),
-      notReady: async () => 'the passwords differ',
-      allocator: async () => [fault('addresses', 'no host is in reach')],
+      notReadyReason: async () => 'the passwords differ',
+      allocator: async () => [faultFinding('addresses', 'no host is in reach')],
     });
     assert.equal(problem.text, text);
     assert.match(problem.fix ?? '', /^run 'weave join-token' on/);
@@ -186,7 +189,7 @@ test('weave doctor explains connection errors for existing peers and for a HOST 
   );
   const silent = await problemIn({ report: async () => withConnection('', 'pending', 'no echo') });
   assert.match(`${silent.text} ${silent.fix}`, /get through \(no echo\) open UDP port 6783/);
-  const named = await problemIn({ callPeer: async () => 'tcp-etimedout' }, '192.0.2.9:7000');
+  const named = await problemIn({ probePeer: async () => 'tcp-etimedout' }, '192.0.2.9:7000');
   assert.match(`${named.text} ${named.fix}`, /^connection timed out .*'ufw allow 7000\/tcp'/);
 });
 
@@ -195,10 +198,10 @@ test('weave doctor HOST dials the router port and uses the resolved address in i
   const WeaveNet = { Warnings: [], Connections: [], Hosts: [{ Address: '10.32.0.2' }] };
   const report = { ...base, Router: { ...base.Router, Port: 7000 }, WeaveNet } as unknown as Report;
   const dialled: string[] = [];
-  const sources: Partial<Sources> = {
+  const sources: Partial<DoctorSources> = {
     report: async () => report,
     resolve: async (name) => (name === 'member' ? '10.32.0.2' : '192.0.2.9'),
-    callPeer: async (peer) => {
+    probePeer: async (peer) => {
       dialled.push(peer);
       return 'tcp-ehostunreach';
     },
@@ -220,7 +223,7 @@ test('weave doctor suggests only weave launch for a stopped router, so workloads
 test('every command that weave doctor suggests is valid shell syntax', async () => {
   const commands = FAULT_CODES.flatMap((code) =>
     (['new', 'cut off', 'connected'] as const).flatMap((standing) => {
-      const fix = faultOf(code).fix('192.0.2.7', 7000, standing);
+      const fix = describeFault(code).fix('192.0.2.7', 7000, standing);
       assert.doesNotMatch(fix, /(?<!RIGHT_)HOST\b/);
       return [...fix.matchAll(/'([a-z]+ [^']*)'/g)].map(([, command = '']) => command);
     }),
@@ -242,8 +245,8 @@ test('weave doctor prints its findings and exits with 1 if there is a fault', as
   const json = JSON.parse((await weave(['doctor', '--output=json'])).stdout);
   assert.equal(json.findings[0].state, 'ok');
   host.answer = null;
-  host.examine = {
-    ...host.examine,
+  host.inspector = {
+    ...host.inspector,
     bridge: () => {
       throw new Error('/sys is not mounted');
     },

@@ -3,9 +3,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PacketRefusal } from '../../../api/packet-filter.js';
+import type { FirewallDrop } from '../../../api/packet-filter.js';
 import type { Report } from '../../../api/report.js';
-import { aboutPackets, type TrialFacts, trialsFor } from '../../../cli/doctor/firewall-checks.js';
+import {
+  buildFirewallProbes,
+  type FirewallProbeInputs,
+  firewallFindings,
+} from '../../../cli/doctor/firewall-checks.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 
 const connection = (Address: string, State: string) => ({
@@ -33,36 +37,36 @@ const view = (target: string, cidr: string) => ({
   mac: '02:00:00:00:00:01',
   cidrs: [cidr],
 });
-const FACTS: TrialFacts = {
+const FACTS: FirewallProbeInputs = {
   report,
   attachments: [view('weave:expose', '10.2.1.254/24'), view('web', '10.2.1.253/24')],
-  servedPorts: () => [22],
-  leadsOut: true,
+  listeningPorts: () => [22],
+  isGateway: true,
 };
 
-const policyOf = (chain: string): PacketRefusal => ({
-  isAnswer: false,
+const policyOf = (chain: string): FirewallDrop => ({
+  isReply: false,
   chain,
   rule: null,
   isRouted: true,
 });
 
 /** Returns the suggested fix when only the probe packet at `index` is rejected. */
-function fixFor(index: number, refusal: PacketRefusal, hasUfw = false): string {
-  const trials = trialsFor(FACTS);
+function fixFor(index: number, refusal: FirewallDrop, hasUfw = false): string {
+  const trials = buildFirewallProbes(FACTS);
   const verdicts = trials.map((_, at) => ({
     source: null,
     refusal: at === index ? refusal : null,
   }));
-  const host = { hasUfw: () => hasUfw, hasStrictRoutes: () => true };
-  const [finding, ...others] = aboutPackets(trials, verdicts, host);
+  const host = { hasUfw: () => hasUfw, hasStrictRpFilter: () => true };
+  const [finding, ...others] = firewallFindings(trials, verdicts, host);
   assert.equal(others.length, 0);
   return finding?.fix ?? '';
 }
 
 test('checks the firewall for unresponsive peers, local services, external networks and workloads', () => {
   assert.deepEqual(
-    trialsFor(FACTS).map(({ packet: { protocol, from, to, toPort } }) =>
+    buildFirewallProbes(FACTS).map(({ packet: { protocol, from, to, toPort } }) =>
       [protocol, from, to, toPort].join(' '),
     ),
     [
@@ -76,7 +80,7 @@ test('checks the firewall for unresponsive peers, local services, external netwo
       'tcp 10.2.1.252 10.2.1.253 443',
     ],
   );
-  assert.deepEqual(trialsFor({ ...FACTS, report: base, attachments: [] }), []);
+  assert.deepEqual(buildFirewallProbes({ ...FACTS, report: base, attachments: [] }), []);
 });
 
 test('checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', () => {
@@ -84,7 +88,11 @@ test('checks the fastdp UDP port when no fastdp heartbeats arrive from a peer', 
     ...report,
     WeaveNet: { Connections: [{ FastdpFault: 'no heartbeat for 5 s' }] },
   };
-  const trials = trialsFor({ ...FACTS, report: inKernel as unknown as Report, attachments: [] });
+  const trials = buildFirewallProbes({
+    ...FACTS,
+    report: inKernel as unknown as Report,
+    attachments: [],
+  });
   assert.deepEqual(trials[4]?.packet, {
     protocol: 'udp',
     from: '192.0.2.2',
@@ -101,7 +109,7 @@ test('suggests a fix in the syntax of the firewall that rejects the packet', () 
   assert.equal(fixFor(3, input, true), 'ufw allow 6783/udp');
   assert.equal(fixFor(2, output, true), 'ufw allow out 7000/udp');
   const denied = {
-    isAnswer: false,
+    isReply: false,
     chain: 'ip filter ufw-user-input',
     rule: 'udp dport 6783 drop',
     isRouted: true,
@@ -115,7 +123,7 @@ test('suggests a fix in the syntax of the firewall that rejects the packet', () 
     fixFor(4, policyOf('inet own in')),
     `nft 'insert rule inet own in iifname "weave" tcp dport 22 accept'`,
   );
-  assert.match(fixFor(5, { ...input, isAnswer: true }), /-o weave -m conntrack .*ESTABLISHED/);
+  assert.match(fixFor(5, { ...input, isReply: true }), /-o weave -m conntrack .*ESTABLISHED/);
   const early = { ...policyOf('inet own pre'), isRouted: false };
   assert.equal(fixFor(6, early), `nft 'insert rule inet own pre iifname "weave" accept'`);
   assert.match(fixFor(5, { ...early, chain: null }), /^sysctl -w .*rp_filter=2$/);

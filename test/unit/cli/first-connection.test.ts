@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report } from '../../../api/report.js';
-import { Unreachable } from '../../../api/transport.js';
+import { RouterUnreachableError } from '../../../api/transport.js';
 import type { CommandContext } from '../../../cli/command-interface.js';
 import { awaitConnection } from '../../../cli/first-connection.js';
 
@@ -25,7 +25,7 @@ function hostWhere(report: (nowMs: number) => Report) {
 test('waits for a restarting router to connect, and fails if the router does not come back', async () => {
   const Connections = [{ State: 'established', Info: 'sleeve ::1(host7)', Attrs: {} }];
   const report = { Router: { Connections, Encryption: true } } as unknown as Report;
-  const away = new Unreachable('refused', ['/run/weave/weave.sock']);
+  const away = new RouterUnreachableError('refused', ['/run/weave/weave.sock']);
   const { notes, context } = hostWhere((nowMs) => {
     if (nowMs < 1000) throw away;
     return report;

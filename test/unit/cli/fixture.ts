@@ -11,17 +11,17 @@ import { httpTransport } from '../../../api/io/http-transport.js';
 import type { NetworkSecrets } from '../../../api/join-exchange.js';
 import type {
   HostActions,
-  HostSources,
-  Launched,
+  HostInspector,
+  LaunchedRouter,
   LaunchRequest,
 } from '../../../cli/host-actions.js';
-import { run } from '../../../cli/run.js';
+import { runCli } from '../../../cli/run.js';
 import { silentLogger } from '../../../core/log.js';
 import { ApiCounters } from '../../../router/http/counters.js';
 import { ApiServer } from '../../../router/http/server.js';
 import { FakeRouter } from '../../support/fakes/router.js';
 
-export interface Outcome {
+export interface CommandOutcome {
   readonly code: number;
   readonly stdout: string;
   readonly stderr: string;
@@ -35,7 +35,7 @@ export class FakeHost implements HostActions {
   readonly version = '3.0.0';
   launches: LaunchRequest[] = [];
   check = { exitCode: 0, stderr: '' };
-  launched: Launched = { pid: 42, exited: () => null };
+  launched: LaunchedRouter = { pid: 42, exited: () => null };
   /** Called on every sleep, so that a test can change state while the command waits. */
   onSleep: () => void | Promise<void> = () => {};
   alive = false;
@@ -80,7 +80,7 @@ export class FakeHost implements HostActions {
   /** Path of the network password file. */
   password: string | null = null;
 
-  forgetLaunch() {
+  removeLaunchSettings() {
     this.forgotten += 1;
     return this.password;
   }
@@ -162,21 +162,21 @@ export class FakeHost implements HostActions {
     return this.consent;
   }
 
-  examine: HostSources = {
+  inspector: HostInspector = {
     hasTun: () => true,
     lastFault: () => null,
     bridge: () => ({ exists: true, isUp: true, mtu: 1376 }),
     isMeshPortInUse: () => false,
-    forwardingSwitch: () => null,
+    disabledForwardingSysctl: () => null,
     hasDefaultRoute: () => true,
-    hasStrictRoutes: () => false,
-    servedPorts: () => [],
+    hasStrictRpFilter: () => false,
+    listeningPorts: () => [],
     hasUfw: () => false,
   };
 
   answer: FaultCode | null = null;
 
-  async callPeer() {
+  async probePeer() {
     return this.answer;
   }
 
@@ -230,28 +230,28 @@ export class FakeHost implements HostActions {
   }
 }
 
-export interface Fixture {
+export interface CliFixture {
   readonly control: FakeRouter;
   readonly host: FakeHost;
   startRouter(): Promise<void>;
   stopRouter(): Promise<void>;
-  weave(words: readonly string[], env?: Record<string, string>): Promise<Outcome>;
+  weave(words: readonly string[], env?: Record<string, string>): Promise<CommandOutcome>;
 }
 
 /** Creates a CLI fixture. The API server starts immediately unless `running` is false. */
-export async function fixture(t: TestContext, running = true): Promise<Fixture> {
+export async function fixture(t: TestContext, running = true): Promise<CliFixture> {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cli-'));
   const path = join(folder, 'weave.sock');
   const control = new FakeRouter();
   const host = new FakeHost();
   const options = { http: null, status: null, metrics: null, socketPath: path };
-  const modules = { counters: new ApiCounters(), callerOf: null, log: silentLogger };
+  const deps = { counters: new ApiCounters(), lookUpClientUid: null, log: silentLogger };
   let server: ApiServer | null = null;
-  const made: Fixture = {
+  const made: CliFixture = {
     control,
     host,
     startRouter: async () => {
-      server = new ApiServer(options, { ...modules, routes: control.routes() });
+      server = new ApiServer(options, { ...deps, routes: control.routes() });
       await server.start();
     },
     stopRouter: async () => {
@@ -261,7 +261,7 @@ export async function fixture(t: TestContext, running = true): Promise<Fixture> 
     weave: async (words, env = {}) => {
       let stdout = '';
       let stderr = '';
-      const code = await run(words, {
+      const code = await runCli(words, {
         connect: () => httpTransport([{ kind: 'unix', path }]),
         host,
         env,
@@ -284,7 +284,10 @@ export async function fixture(t: TestContext, running = true): Promise<Fixture> 
 }
 
 /** Sets the process ID in the fake router's report, which `weave launch` checks. */
-export function withPid<T extends { reporter: { base: object } }>(control: T, pid: number): void {
+export function setRouterPid<T extends { reporter: { base: object } }>(
+  control: T,
+  pid: number,
+): void {
   control.reporter.base = {
     ...control.reporter.base,
     WeaveNet: {

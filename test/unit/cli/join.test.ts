@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { CommandFailure, EXIT } from '../../../cli/exit.js';
 import { savePassword } from '../../../cli/io/password-file.js';
-import { fixture, withPid } from './fixture.js';
+import { fixture, setRouterPid } from './fixture.js';
 
 test('join-token prints a command to paste and how long the token is valid', async (t) => {
   const { control, weave } = await fixture(t);
@@ -38,7 +38,7 @@ test('join-token rejects invalid --ttl and --uses values', async (t) => {
 
 test("weave join stores the password and launches a router with the network's options", async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   const Info = 'encrypted   sleeve 82:00:00:00:00:07(host7)';
   const Connections = [
     { Address: '192.0.2.7:6783', Outbound: true, State: 'established', Info, Attrs: null },
@@ -166,7 +166,7 @@ test('saves the password file with mode 0600', () => {
 
 test('weave join fails if the new router cannot connect to the peer', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   const Info = 'connection refused, retry: now';
   const Connections = [
     { Address: '192.0.2.7:6783', Outbound: true, State: 'failed', Info, Attrs: null },

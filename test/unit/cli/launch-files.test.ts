@@ -12,7 +12,7 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { rememberFiles } from '../../../cli/io/launch.js';
+import { snapshotFiles } from '../../../cli/io/launch.js';
 
 function tempDirectory(t: TestContext): string {
   const path = mkdtempSync(join(tmpdir(), 'weave-launch-'));
@@ -29,7 +29,7 @@ test('a failed launch restores the settings and password files', (t) => {
   ];
   writeFileSync(settings, 'port: 7000\n');
   writeFileSync(password, 'right\n');
-  const restore = rememberFiles([settings, password, absent]);
+  const restore = snapshotFiles([settings, password, absent]);
   writeFileSync(password, 'wrong\n');
   writeFileSync(absent, 'new\n');
   restore();

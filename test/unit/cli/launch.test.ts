@@ -6,16 +6,16 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { httpTransport } from '../../../api/io/http-transport.js';
-import { parseEndpoint } from '../../../api/router-address.js';
+import { parseApiAddress } from '../../../api/router-address.js';
 import { RouterClient } from '../../../api/router-client.js';
 import { expectNoRouter } from '../../../cli/commands/launch.js';
 import { launchDaemon } from '../../../cli/io/launch.js';
 import { RequestError } from '../../../core/errors.js';
-import { fixture, withPid } from './fixture.js';
+import { fixture, setRouterPid } from './fixture.js';
 
 test('weave launch starts the router and waits for it to respond', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   let sleeps = 0;
   host.onSleep = async () => {
     sleeps += 1;
@@ -35,7 +35,7 @@ test('weave launch starts the router and waits for it to respond', async (t) => 
 
 test('weave launch prints a join command on a terminal, and still succeeds if no token is available', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   host.isTerminal = true;
   let isStarted = false;
   host.onSleep = async () => {
@@ -45,7 +45,7 @@ test('weave launch prints a join command on a terminal, and still succeeds if no
   const { stderr } = await weave(['launch']);
   assert.match(stderr, /^ {4}echo weave-TOKEN \| weave join 192\.0\.2\.1$/m);
   const made = await fixture(t, false);
-  withPid(made.control, 42);
+  setRouterPid(made.control, 42);
   made.host.isTerminal = true;
   made.host.onSleep = made.startRouter;
   made.control.peers.joinToken = () => {
@@ -58,7 +58,7 @@ test('weave launch prints a join command on a terminal, and still succeeds if no
 
 test('weave launch suggests a join token when the peer has a different password', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   host.isTerminal = true;
   control.peers.targets = ['192.0.2.7'];
   const Address = '192.0.2.7:6783';
@@ -85,7 +85,7 @@ test('weave launch suggests a join token when the peer has a different password'
 
 test('weave launch forwards --socket and reads the password from the environment', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   host.onSleep = startRouter;
   await weave(['launch', '--socket=/s', 'p', '--output=json'], { WEAVE_PASSWORD: 'env' });
   assert.deepEqual(host.launches, [
@@ -108,7 +108,7 @@ test('weave launch refuses to start a second router', async (t) => {
 
 test('weave launch --take-over replaces the running router', async (t) => {
   const { control, host, weave } = await fixture(t);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   assert.equal((await weave(['launch', '--take-over', 'p'])).code, 0);
   assert.deepEqual(host.launches[0]?.options, ['--take-over', 'p']);
 });
@@ -124,7 +124,7 @@ test('weave launch does not mistake another program on the API port for a router
     await new Promise<void>((resolve) => foreign.listen(0, '127.0.0.1', resolve));
     t.after(() => foreign.close());
     const { port } = foreign.address() as AddressInfo;
-    const router = new RouterClient(httpTransport([parseEndpoint(`:${port}`)]));
+    const router = new RouterClient(httpTransport([parseApiAddress(`:${port}`)]));
     await expectNoRouter({ router }, 'running');
   }
 });
@@ -156,7 +156,7 @@ test('weave launch times out if no router responds or the responding router has 
   const { control, host, weave, startRouter } = await fixture(t, false);
   assert.equal((await weave(['launch'])).code, 28);
   assert.ok(host.nowMs() >= 30_000);
-  withPid(control, 7);
+  setRouterPid(control, 7);
   let started = false;
   host.onSleep = async () => {
     if (!started) await startRouter();
@@ -167,7 +167,7 @@ test('weave launch times out if no router responds or the responding router has 
 
 test('weave stop requests a shutdown and waits for the router to exit', async (t) => {
   const { control, host, weave } = await fixture(t);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   host.alive = true;
   let sleeps = 0;
   host.onSleep = () => {
@@ -180,7 +180,7 @@ test('weave stop requests a shutdown and waits for the router to exit', async (t
 
 test('weave stop kills a router that does not exit in time', async (t) => {
   const { control, host, weave } = await fixture(t);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   host.alive = true;
   const { code, stderr } = await weave(['stop']);
   assert.equal(code, 0);
@@ -190,7 +190,7 @@ test('weave stop kills a router that does not exit in time', async (t) => {
 
 test('weave stop does not kill the reported PID unless it is a Weave router', async (t) => {
   const { control, host, weave } = await fixture(t);
-  withPid(control, 1);
+  setRouterPid(control, 1);
   host.alive = true;
   host.router = false;
   const { code, stderr } = await weave(['stop']);
@@ -222,7 +222,7 @@ test('weave stop and weave reset refuse to run while a Weave Net 2 router is run
 
 test('weave reset cleans up through the router, and requires --force if the router is stopped', async (t) => {
   const { control, host, weave, stopRouter } = await fixture(t);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   assert.deepEqual(await weave(['reset']), { code: 0, stdout: '', stderr: '' });
   assert.deepEqual(control.calls, ['reset', 'stop']);
   assert.equal(host.cleanUps, 0);
@@ -244,7 +244,7 @@ test('weave reset cleans up through the router, and requires --force if the rout
 
 test('weave reset on an isolated host explains how peers can reclaim its addresses', async (t) => {
   const { control, weave } = await fixture(t);
-  withPid(control, 42);
+  setRouterPid(control, 42);
   const { WeaveNet: own, ...report } = control.reporter.base;
   const Owners = [{ Peer: 'a' }, { Peer: 'b' }];
   control.reporter.base = {
@@ -261,7 +261,7 @@ test('weave reset on an isolated host explains how peers can reclaim its address
 
 test('weave reset names a file that it cannot remove and reports incomplete cleanup', async (t) => {
   const { host, weave } = await fixture(t, false);
-  host.forgetLaunch = () => {
+  host.removeLaunchSettings = () => {
     rmSync('/proc/version');
     return null;
   };

@@ -15,7 +15,7 @@ const member = (index: number, letInBy: number | null = null): ReportMembers['Ho
   Peer: name(index),
   NickName: `host${index}`,
   Fingerprint: `key-${index}`,
-  LetInBy: letInBy === null ? null : name(letInBy),
+  AdmittedBy: letInBy === null ? null : name(letInBy),
   NewSince: null,
   HasLeft: false,
 });

@@ -1,7 +1,7 @@
 /** Tests which local address `weave join-token` prints. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { chooseAddress } from '../../../cli/io/own-address.js';
+import { chooseUnderlayAddress } from '../../../cli/io/own-address.js';
 
 const ipv4 = (address: string) => ({
   address,
@@ -30,10 +30,10 @@ test('chooses the address of the interface with the lowest-metric default route'
     route('wlan0', '00000000', 600, '00000000') +
     route('eth0', '00000000', 0, '00000080') +
     route('eth1', '00000000', 100, '00000000');
-  assert.equal(chooseAddress(INTERFACES, ipv4Only(routes)), '192.0.2.7');
-  assert.equal(chooseAddress(INTERFACES, ipv4Only(HEAD)), '10.9.0.5');
-  assert.equal(chooseAddress({ idrac: INTERFACES.idrac }, ipv4Only('')), '169.254.0.2');
-  assert.equal(chooseAddress({ weave: [ipv4('10.32.0.1')] }, ipv4Only(HEAD)), null);
+  assert.equal(chooseUnderlayAddress(INTERFACES, ipv4Only(routes)), '192.0.2.7');
+  assert.equal(chooseUnderlayAddress(INTERFACES, ipv4Only(HEAD)), '10.9.0.5');
+  assert.equal(chooseUnderlayAddress({ idrac: INTERFACES.idrac }, ipv4Only('')), '169.254.0.2');
+  assert.equal(chooseUnderlayAddress({ weave: [ipv4('10.32.0.1')] }, ipv4Only(HEAD)), null);
 });
 
 test('chooses a stable IPv6 address when there is no IPv4 default route', () => {
@@ -50,8 +50,8 @@ fd000000000000000000000000000007 04 40 00 80  docker0
     `${zeros} 00 ${zeros} 00 fe80${'0'.repeat(27)}1 00000400 00000001 00000000 ${flags} ${device}\n`;
   const ipv6_route = via('lo', '00200200') + via('eth1', '00000003');
   const tables = { route: HEAD, ipv6_route, if_inet6 };
-  assert.equal(chooseAddress({}, tables), '2001:db8::211:22ff:fe33:4455');
-  assert.equal(chooseAddress(INTERFACES, tables), '2001:db8::211:22ff:fe33:4455');
+  assert.equal(chooseUnderlayAddress({}, tables), '2001:db8::211:22ff:fe33:4455');
+  assert.equal(chooseUnderlayAddress(INTERFACES, tables), '2001:db8::211:22ff:fe33:4455');
   const both = { ...tables, route: HEAD + route('eth1', '00000000', 100, '00000000') };
-  assert.equal(chooseAddress(INTERFACES, both), '192.0.2.7');
+  assert.equal(chooseUnderlayAddress(INTERFACES, both), '192.0.2.7');
 });

@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import type { Report, ReportPeerConnection } from '../../../api/report.js';
 import { FakeNames } from '../../support/fakes/names.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
-import { type Fixture, fixture } from './fixture.js';
+import { type CliFixture, fixture } from './fixture.js';
 
 const NAMES = ['82:00:00:00:00:01', '82:00:00:00:00:02', '82:00:00:00:00:03'] as const;
 const [H1, H2, H3] = NAMES;
@@ -41,7 +41,7 @@ function meshReport(): Report {
     ErrorCode: null,
     ProtocolVersion: 3,
     Peer: H2,
-    RoundTrip: { ...round, AnsweredBy: 'datagram' },
+    RoundTrip: { ...round, ReplyPath: 'datagram' },
   };
   const entry = { Origin: H3, ContainerID: 'x', Version: 1, Tombstone: 0 };
   return {
@@ -75,7 +75,7 @@ function meshReport(): Report {
   };
 }
 
-async function mesh(t: Parameters<typeof fixture>[0], running = true): Promise<Fixture> {
+async function mesh(t: Parameters<typeof fixture>[0], running = true): Promise<CliFixture> {
   const made = await fixture(t, running);
   made.control.reporter.base = meshReport();
   made.control.attachments.attached = [

@@ -5,11 +5,11 @@ import { type TestContext, test } from 'node:test';
 import { ApiPath } from '../../../api/http-paths.js';
 import { OverviewEndpoints } from '../../../api/overview.js';
 import type { Report } from '../../../api/report.js';
-import { type ApiAnswer, Unreachable } from '../../../api/transport.js';
+import { type ApiResponse, RouterUnreachableError } from '../../../api/transport.js';
 import { WorkloadEndpoints } from '../../../api/workloads.js';
-import { run } from '../../../cli/run.js';
+import { runCli } from '../../../cli/run.js';
 import { buildOverview } from '../../../dashboard/build-overview.js';
-import { madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
+import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 import { emptyReport } from '../../support/fakes/reporter.js';
 import { FakeHost, fixture } from './fixture.js';
 
@@ -20,9 +20,9 @@ async function onTerminal(t: TestContext, report: Report) {
   return made;
 }
 
-type Answers = Record<string, ApiAnswer | Error>;
+type Answers = Record<string, ApiResponse | Error>;
 
-const json = (value: unknown): ApiAnswer => ({
+const json = (value: unknown): ApiResponse => ({
   status: 200,
   body: JSON.stringify(value, (_, field) => (typeof field === 'bigint' ? Number(field) : field)),
 });
@@ -45,13 +45,13 @@ async function screenOf(answers: Answers, words = ['status']): Promise<string> {
   const print = (text: string): void => {
     screen += text;
   };
-  const send = async ({ path }: { path: string }): Promise<ApiAnswer> => {
+  const send = async ({ path }: { path: string }): Promise<ApiResponse> => {
     const answer = answers[path] ?? { status: 404, body: '404 page not found\n' };
     if (answer instanceof Error) throw answer;
     return answer;
   };
-  const modules = { connect: () => ({ send }), host, env: {}, stdout: print, stderr: print };
-  assert.equal(await run(words, modules), 0);
+  const deps = { connect: () => ({ send }), host, env: {}, stdout: print, stderr: print };
+  assert.equal(await runCli(words, deps), 0);
   return screen;
 }
 
@@ -60,7 +60,7 @@ function withExtras(report: Report, extras: object): Report {
 }
 
 test('weave status starts with the overall health and a table of hosts', async () => {
-  const lines = (await screenOf(answersFor(madeUpNetwork(2)))).split('\n');
+  const lines = (await screenOf(answersFor(syntheticReport(2)))).split('\n');
   assert.deepEqual(lines.slice(0, 4), [
     'OK: Both hosts are connected',
     '',
@@ -72,12 +72,12 @@ test('weave status starts with the overall health and a table of hosts', async (
 
 test('weave status shows the same headline and severity as the dashboard', async () => {
   for (const [report, label] of [
-    [madeUpNetwork(1), 'OK'],
-    [madeUpNetwork(5, { relayed: 2 }), 'OK'],
-    [madeUpNetwork(5, { lossy: 2 }), 'WARNING'],
-    [madeUpNetwork(5, { oneWay: [2, 3] }), 'WARNING'],
-    [withExtras(madeUpNetwork(5), { Warnings: ['the disk is full'] }), 'WARNING'],
-    [madeUpNetwork(5, { stopped: 2 }), 'FAULT'],
+    [syntheticReport(1), 'OK'],
+    [syntheticReport(5, { relayed: 2 }), 'OK'],
+    [syntheticReport(5, { lossy: 2 }), 'WARNING'],
+    [syntheticReport(5, { oneWay: [2, 3] }), 'WARNING'],
+    [withExtras(syntheticReport(5), { Warnings: ['the disk is full'] }), 'WARNING'],
+    [syntheticReport(5, { stopped: 2 }), 'FAULT'],
   ] as const) {
     const { summary, problems } = buildOverview(report, [], null);
     const screen = await screenOf(answersFor(report));
@@ -104,7 +104,7 @@ test('weave status reports address and rule problems in its headline', async () 
     text: 'the range is full',
     fix: 'free some',
   };
-  const answers = answersFor(madeUpNetwork(2));
+  const answers = answersFor(syntheticReport(2));
   const full = await screenOf({
     ...answers,
     [WorkloadEndpoints.ipamCheck.path]: json({ findings: [finding] }),
@@ -112,12 +112,12 @@ test('weave status reports address and rule problems in its headline', async () 
   assert.match(full, /^FAULT: Both hosts are connected; there are problems with addresses\n/);
   assert.match(full, /^addresses: the range is full\n {2}-> free some$/m);
   const Rules = { Rules: [], Unenforced: ['old-host'], Refused: [] };
-  const unenforced = await screenOf(answersFor(withExtras(madeUpNetwork(2), { Rules })));
+  const unenforced = await screenOf(answersFor(withExtras(syntheticReport(2), { Rules })));
   assert.match(unenforced, /^WARNING: .* problems with rules\n.*rules: not enforced on old-host/s);
 });
 
 test('weave status stays short with 1,000 hosts and lists unhealthy hosts first', async () => {
-  const small = madeUpNetwork(2);
+  const small = syntheticReport(2);
   const overview = buildOverview(small, [], null);
   const network = (broken: number): Answers => {
     const hosts = Array.from({ length: 1000 }, (_, index) => ({
@@ -147,7 +147,7 @@ test('weave status stays short with 1,000 hosts and lists unhealthy hosts first'
 
 test('weave status escapes control characters from peers and truncates long nicknames', async () => {
   const hostile = '\u001b[2J\u009b\r\u202e\nOK: forged';
-  const report = madeUpNetwork(3, { stopped: 2 });
+  const report = syntheticReport(3, { stopped: 2 });
   const { hosts, problems, ...rest } = buildOverview(report, [], hostile);
   const overview = {
     ...rest,
@@ -179,9 +179,9 @@ test('weave status prints UNKNOWN and the full status if any health data is unav
       { status: 404, body: '404 page not found\n' },
       { status: 500, body: 'internal\nerror' },
       { status: 200, body: '<html>' },
-      new Unreachable('timeout', ['the socket']),
+      new RouterUnreachableError('timeout', ['the socket']),
     ]) {
-      const screen = await screenOf({ ...answersFor(madeUpNetwork(2)), [path]: failure });
+      const screen = await screenOf({ ...answersFor(syntheticReport(2)), [path]: failure });
       assert.match(screen, /^UNKNOWN: No health summary \(.+\)\n\nVersion: 2\.8\.1\n\n$/);
     }
   }

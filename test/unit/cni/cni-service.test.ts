@@ -8,7 +8,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { attachmentIdent } from '../../../api/cni.js';
+import { cniAttachmentId } from '../../../api/cni.js';
 import { CniService, type CniServiceDeps } from '../../../cni/cni-service.js';
 import { cniSection } from '../../../cni/state.js';
 import { silentLogger } from '../../../core/log.js';
@@ -32,14 +32,14 @@ test('releases pod addresses only once after a reboot, even if the router is the
   await earlier.flush();
   // This pod's interface is created by another CNI plugin.
   const released: string[] = [];
-  const pod = attachmentIdent('net', 'c1', 'eth0');
+  const pod = cniAttachmentId('net', 'c1', 'eth0');
   const start = async (): Promise<void> => {
     const runner = {
       list: () => [{ ident: pod, watched: false, cidrs: [] }],
       release: async (ident: string) => void released.push(ident),
     };
     const service = new CniService({ bridge: 'weave', procPath: '/proc', dbPrefix }, {
-      hostModules: { ip: { links: () => [], link: () => null }, netns: { host: { inode: 1 } } },
+      hostDeps: { ip: { links: () => [], link: () => null }, netns: { host: { inode: 1 } } },
       ipam: { runner },
       workloadStore: open(),
       env: { ...testEnv({ health }), scheduler: { every: () => () => {} } },

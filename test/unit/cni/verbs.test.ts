@@ -3,12 +3,12 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { CniReply, CniRequest } from '../../../api/cni.js';
 import type { PodPlan } from '../../../cni/pod-network.js';
-import { CniVerbs, type VerbsNetwork } from '../../../cni/verbs.js';
+import { CniVerbs, type CniVerbsNetwork } from '../../../cni/verbs.js';
 import { type Cidr, FAMILIES, formatCidr, parseCidr } from '../../../core/ip.js';
-import { Ipv6Twins } from '../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
 import { formatMac, type Mac } from '../../../core/mac.js';
 
-class FakeHost implements VerbsNetwork {
+class FakeHost implements CniVerbsNetwork {
   readonly bridge = 'weave';
   readonly pods = new Map<string, PodPlan>();
   readonly held = new Map<string, Cidr>();
@@ -48,14 +48,14 @@ class FakeHost implements VerbsNetwork {
     return { interfaces, routedElsewhere: this.routedElsewhere };
   }
 
-  readonly twins: Ipv6Twins;
+  readonly twins: Ipv6Mapping;
   readonly verbs: CniVerbs;
 
   /**
    * Creates a fake host whose pods get IPv6 addresses from the range `ipv6`, or none if it is null.
    */
   constructor(ipv6: string | null = null) {
-    this.twins = new Ipv6Twins(ipv6 === null ? null : parseCidr(ipv6));
+    this.twins = new Ipv6Mapping(ipv6 === null ? null : parseCidr(ipv6));
     this.verbs = new CniVerbs({
       network: this,
       onConnected: () => {},
@@ -87,7 +87,7 @@ class FakeHost implements VerbsNetwork {
       expose: async (subnet) => {
         this.exposed.push(subnet);
         await Promise.resolve();
-        const cidrs = this.twins.complete([parseCidr('10.32.0.77/12')]);
+        const cidrs = this.twins.withDerived([parseCidr('10.32.0.77/12')]);
         this.bridgeCidrs.push(...cidrs.map(formatCidr));
       },
       ready: () => true,

@@ -1,9 +1,16 @@
 /** Tests that adding peers to /etc/hosts preserves the lines written by other programs. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { hostLine, meshHosts, withMeshHosts } from '../../../core/etc-hosts-of-host.js';
+import {
+  formatHostsLine,
+  managedHostsLines,
+  withMeshHosts,
+} from '../../../core/etc-hosts-of-host.js';
 
-const LINES = [hostLine('10.32.0.1', 'p1.weave.local.'), hostLine('10.40.0.1', 'p2.weave.local.')];
+const LINES = [
+  formatHostsLine('10.32.0.1', 'p1.weave.local.'),
+  formatHostsLine('10.40.0.1', 'p2.weave.local.'),
+];
 
 test('adding and removing peers in /etc/hosts preserves all other lines', () => {
   for (const before of ['127.0.0.1\tlocalhost\n', '127.0.0.1 localhost', '']) {
@@ -22,7 +29,7 @@ test('peer entries in /etc/hosts are recognised when reordered, reformatted or d
   const lines = withMeshHosts('127.0.0.1\tlocalhost\n192.0.2.7 printer\n', LINES).split('\n');
   const changed = [...lines.reverse(), ...LINES].map((line) => line.replace('\t', '  ')).join('\n');
   assert.equal(withMeshHosts(changed, []).trim(), '192.0.2.7 printer\n127.0.0.1  localhost');
-  assert.equal(meshHosts(withMeshHosts(changed, LINES)).length, LINES.length);
+  assert.equal(managedHostsLines(withMeshHosts(changed, LINES)).length, LINES.length);
 });
 
 test('a peer entry in /etc/hosts does not shadow an existing short hostname', () => {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { networkTexts, parseHostCidr } from '../../../core/host-cidr.js';
+import { formatNetworks, parseHostCidr } from '../../../core/host-cidr.js';
 import { formatCidr, parseCidr } from '../../../core/ip.js';
 import {
   isInterfaceName,
@@ -42,7 +42,7 @@ test('parseHostCidr either returns an address or throws a RequestError for any i
 
 test('the subnets of a list of addresses are deduplicated and keep their order', () => {
   const cidrs = ['10.3.1.1/24', '10.2.1.1/24', '10.3.1.9/24', '10.3.1.9/16'].map(parseCidr);
-  assert.deepEqual(networkTexts(cidrs), ['10.3.1.0/24', '10.2.1.0/24', '10.3.0.0/16']);
+  assert.deepEqual(formatNetworks(cidrs), ['10.3.1.0/24', '10.2.1.0/24', '10.3.0.0/16']);
 });
 
 test('every network namespace gets a unique and valid bridge port name', () => {

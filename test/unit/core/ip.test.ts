@@ -4,7 +4,9 @@ import { isIPv4, isIPv6 } from 'node:net';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import {
+  cidrBounds,
   cidrContains,
+  cidrsOverlap,
   formatCidr,
   formatEndpoint,
   type Ip,
@@ -12,11 +14,9 @@ import {
   ipFromBytes,
   isLinkLocal,
   networkOf,
-  overlaps,
   parseCidr,
   parseEndpoint,
   parseIp,
-  spanOf,
   toIp,
 } from '../../../core/ip.js';
 
@@ -79,11 +79,11 @@ test('CIDR parsing, containment and overlap checks work for IPv4 and IPv6', () =
   assert.ok(!contains('::/0', '192.0.2.1'));
   assert.equal(formatCidr(networkOf(parseCidr('10.2.1.5/23'))), '10.2.0.0/23');
   assert.equal(formatCidr(networkOf(parseCidr('FD00::12:3456/108'))), 'fd00::10:0/108');
-  assert.ok(overlaps(parseCidr('10.0.0.0/8'), parseCidr('10.32.0.0/12')));
-  assert.ok(!overlaps(parseCidr('10.0.0.0/12'), parseCidr('10.32.0.0/12')));
+  assert.ok(cidrsOverlap(parseCidr('10.0.0.0/8'), parseCidr('10.32.0.0/12')));
+  assert.ok(!cidrsOverlap(parseCidr('10.0.0.0/12'), parseCidr('10.32.0.0/12')));
   assert.ok(isLinkLocal(parseCidr('fe80::1/64')) && isLinkLocal(parseCidr('169.254.1.1/16')));
-  assert.deepEqual(spanOf(parseCidr('10.2.1.5/23')), [0x0a020000n, 0x0a0201ffn]);
-  assert.deepEqual(spanOf(parseCidr('::1:0:0:5/96')), [1n << 48n, (1n << 48n) + 0xffffffffn]);
+  assert.deepEqual(cidrBounds(parseCidr('10.2.1.5/23')), [0x0a020000n, 0x0a0201ffn]);
+  assert.deepEqual(cidrBounds(parseCidr('::1:0:0:5/96')), [1n << 48n, (1n << 48n) + 0xffffffffn]);
   for (const wrong of ['10.0.0.1', '10.0.0.1/33', '::/129', '10.0.0.0/8/8', '::/', 'a/8']) {
     assert.throws(() => parseCidr(wrong), { code: 'cidr-invalid' }, wrong);
   }

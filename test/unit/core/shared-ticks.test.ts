@@ -1,7 +1,7 @@
 /** Tests periodic tasks that share a single timer. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { Repetition } from '../../../core/io/shared-ticks.js';
+import { PeriodicTask } from '../../../core/io/shared-ticks.js';
 
 function useFakeTimers({ mock }: TestContext): void {
   mock.timers.enable({ apis: ['setInterval'] });
@@ -10,9 +10,9 @@ function useFakeTimers({ mock }: TestContext): void {
 test('a periodic task runs at its interval until it is stopped, even from its own callback', (t) => {
   useFakeTimers(t);
   const runs = { often: 0, seldom: 0, twice: 0 };
-  const often = new Repetition(500, () => runs.often++);
-  const seldom = new Repetition(2000, () => runs.seldom++);
-  const twice = new Repetition(1000, () => {
+  const often = new PeriodicTask(500, () => runs.often++);
+  const seldom = new PeriodicTask(2000, () => runs.seldom++);
+  const twice = new PeriodicTask(1000, () => {
     runs.twice++;
     if (runs.twice === 2) twice.stop();
   });
@@ -29,8 +29,8 @@ test('a periodic task runs at its interval until it is stopped, even from its ow
 test('a new periodic task runs after all earlier tasks have been stopped', (t) => {
   useFakeTimers(t);
   let runs = 0;
-  new Repetition(500, () => {}).stop();
-  const repetition = new Repetition(500, () => runs++);
+  new PeriodicTask(500, () => {}).stop();
+  const repetition = new PeriodicTask(500, () => runs++);
   t.mock.timers.tick(1000);
   assert.equal(runs, 2);
   repetition.stop();

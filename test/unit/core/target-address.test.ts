@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { RequestError } from '../../../core/errors.js';
-import { toMachineIp } from '../../../core/host-cidr.js';
+import { toUnicastIp } from '../../../core/host-cidr.js';
 import { formatEndpoint, parseIp } from '../../../core/ip.js';
 import { parseTargetAddress, targetKey } from '../../../core/target-address.js';
 
@@ -66,7 +66,7 @@ test('ambiguous and link-local IPv6 peer addresses are rejected with an explanat
 });
 
 test('any formatted endpoint parses as a peer address', () => {
-  const isHost = (text: string): boolean => toMachineIp(text) !== null && !/^(0|::)/.test(text);
+  const isHost = (text: string): boolean => toUnicastIp(text) !== null && !/^(0|::)/.test(text);
   const ip = fc.oneof(fc.ipV4(), fc.ipV6()).filter(isHost).map(parseIp);
   fc.assert(
     fc.property(ip, fc.integer({ min: 1, max: 65535 }), (address, port) => {

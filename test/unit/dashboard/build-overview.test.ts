@@ -1,13 +1,13 @@
 /** Tests the dashboard overview: the headline, the problem list and the per-host details. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { JudgedHost } from '../../../api/host-health.js';
+import type { HostHealth } from '../../../api/host-health.js';
 import { LinkState, MAX_LINKS } from '../../../api/overview.js';
 import { buildOverview } from '../../../dashboard/build-overview.js';
-import { findProblems, summarize } from '../../../dashboard/find-problems.js';
-import { madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
+import { findProblems, summarizeHealth } from '../../../dashboard/find-problems.js';
+import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
 
-const HOSTS: Readonly<Record<string, Partial<JudgedHost>>> = {
+const HOSTS: Readonly<Record<string, Partial<HostHealth>>> = {
   self: { state: 'self' },
   good: { state: 'connected' },
   off: { state: 'stopped' },
@@ -16,7 +16,7 @@ const HOSTS: Readonly<Record<string, Partial<JudgedHost>>> = {
   dead: { state: 'unreachable', level: 'fault', fault: 'no answer' },
 };
 
-const hostsOf = (kinds: string): JudgedHost[] =>
+const hostsOf = (kinds: string): HostHealth[] =>
   kinds.split(' ').map((kind, index) => ({
     name: `${index}`,
     nickname: `host${index}`,
@@ -41,18 +41,18 @@ test('the dashboard headline shows only the most severe problem', () => {
     ['self dead dead', "This host can't reach any of the 2 other hosts", 'fault'],
   ];
   for (const [hosts, text, level] of cases) {
-    assert.deepEqual(summarize(hostsOf(hosts), [], null, 0), { text, level });
+    assert.deepEqual(summarizeHealth(hostsOf(hosts), [], null, 0), { text, level });
   }
-  const notReady = summarize(hostsOf('self good'), [], 'the router is starting', 1);
-  assert.deepEqual(notReady, {
+  const notReadyReason = summarizeHealth(hostsOf('self good'), [], 'the router is starting', 1);
+  assert.deepEqual(notReadyReason, {
     level: 'fault',
     text: "This host isn't ready: the router is starting",
   });
   const betweenOthers = (state: number) =>
-    summarize(hostsOf('self good good'), [1, 2, state], null, 0).level;
+    summarizeHealth(hostsOf('self good good'), [1, 2, state], null, 0).level;
   assert.equal(betweenOthers(LinkState.oneWay), 'warning');
   assert.equal(betweenOthers(LinkState.pending), 'ok', 'this host relays');
-  assert.deepEqual(summarize(hostsOf('self good'), [], null, 2), {
+  assert.deepEqual(summarizeHealth(hostsOf('self good'), [], null, 2), {
     level: 'warning',
     text: 'Both hosts are connected; 2 warnings',
   });
@@ -77,9 +77,9 @@ test('limits the number of problems listed for a partitioned network', () => {
 });
 
 test("the overview includes every host's address usage and omits healthy links in a large network", () => {
-  const small = buildOverview(madeUpNetwork(20, { oneWay: [3, 5] }), [], null);
+  const small = buildOverview(syntheticReport(20, { oneWay: [3, 5] }), [], null);
   assert.equal(small.links.length / 3, (20 * 19) / 2);
-  const large = buildOverview(madeUpNetwork(60, { oneWay: [3, 5] }), [], null);
+  const large = buildOverview(syntheticReport(60, { oneWay: [3, 5] }), [], null);
   assert.ok((60 * 59) / 2 > MAX_LINKS);
   const [from, to, state] = large.links;
   assert.deepEqual([large.links.length, state], [3, LinkState.oneWay]);

@@ -5,30 +5,36 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HOST_STATES, type HostState } from '../../../api/host-health.js';
-import { eventText } from '../../../api/overview-texts.js';
+import { formatEventSuffix } from '../../../api/overview-format.js';
 import { MAX_PEERS } from '../../../core/limits.js';
-import { glimpseOf } from '../../../dashboard/build-overview.js';
-import { type EventRecord, Events } from '../../../dashboard/events.js';
+import { buildNetworkSnapshot } from '../../../dashboard/build-overview.js';
+import { NetworkEventLog, type StoredEventLog } from '../../../dashboard/events.js';
 import { LinkHistory } from '../../../dashboard/link-history.js';
-import { type Faults, madeUpNetwork, nicknameOf } from '../../support/browser/made-up-network.js';
+import {
+  nicknameOf,
+  type SimulatedFaults,
+  syntheticReport,
+} from '../../support/browser/synthetic-network.js';
 
 const POLL_INTERVAL_MS = 10_000;
-const EMPTY_RECORD: EventRecord = { events: [], hosts: {}, version: '', passwordId: '' };
+const EMPTY_RECORD: StoredEventLog = { events: [], hosts: {}, version: '', passwordId: '' };
 const [, one, two, three] = [0, 1, 2, 3].map(nicknameOf);
 
 /** Returns a function that polls a simulated network several times and returns the new events. */
-function watcher(events: Events) {
+function watcher(events: NetworkEventLog) {
   let nowMs = 0;
-  return (count: number, faults: Faults = {}, looks = 2, change = {}): string[] =>
+  return (count: number, faults: SimulatedFaults = {}, looks = 2, change = {}): string[] =>
     Array.from({ length: looks }, () => {
       nowMs += POLL_INTERVAL_MS;
-      const glimpse = { ...glimpseOf(madeUpNetwork(count, faults)), ...change };
-      return events.look(glimpse, nowMs, 1000 + nowMs).map((one) => one.host + eventText(one));
+      const glimpse = { ...buildNetworkSnapshot(syntheticReport(count, faults)), ...change };
+      return events
+        .update(glimpse, nowMs, 1000 + nowMs)
+        .map((one) => one.host + formatEventSuffix(one));
     }).flat();
 }
 
 test('logs one event each when a host joins, fails, recovers or leaves', () => {
-  const events = new Events(EMPTY_RECORD, 0);
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
   assert.deepEqual(see(3), [`${one} has joined`, `${two} has joined`]);
   assert.deepEqual(see(3, { lossy: 1 }, 1), [], 'one look may be an accident');
@@ -55,11 +61,11 @@ test('logs a join event for any host that has exchanged data, whatever its state
     stopped: false,
     unreachable: false,
   };
-  const [self, other] = glimpseOf(madeUpNetwork(2)).hosts;
+  const [self, other] = buildNetworkSnapshot(syntheticReport(2)).hosts;
   assert.ok(other?.name);
   for (const state of HOST_STATES.filter((name) => name !== 'self')) {
     for (const wasInTopology of [false, true]) {
-      const events = new Events(EMPTY_RECORD, 0);
+      const events = new NetworkEventLog(EMPTY_RECORD, 0);
       if (wasInTopology) events.noteDeparture(other.name);
       const hosts = [self, { ...other, state, level: 'warning', fault: state }];
       const [first] = watcher(events)(2, {}, 2, { hosts });
@@ -70,7 +76,7 @@ test('logs a join event for any host that has exchanged data, whatever its state
 });
 
 test('logs both a join and a failure for a host that joins and dies between two polls', () => {
-  const events = new Events(EMPTY_RECORD, 0);
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
   see(2);
   events.noteDeparture('7a:00:00:00:00:03');
@@ -81,7 +87,7 @@ test('logs both a join and a failure for a host that joins and dies between two 
 });
 
 test('forged peer names produce no events, and the number of tracked departures is limited', () => {
-  const events = new Events(EMPTY_RECORD, 0);
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const see = watcher(events);
   see(2);
   for (let count = 0; count < MAX_PEERS; count++) events.noteDeparture(`invented ${count}`);
@@ -92,11 +98,11 @@ test('forged peer names produce no events, and the number of tracked departures 
 });
 
 test('keeps events across a restart without duplicates, and logs a version upgrade', () => {
-  const events = new Events(EMPTY_RECORD, 0);
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
   watcher(events)(3);
   watcher(events)(3, { stopped: 2 });
-  const stored = JSON.parse(JSON.stringify(events.record)) as EventRecord;
-  const later = new Events(stored, 0);
+  const stored = JSON.parse(JSON.stringify(events.record)) as StoredEventLog;
+  const later = new NetworkEventLog(stored, 0);
   const see = watcher(later);
   assert.deepEqual(see(3, { stopped: 2 }, 3), [], 'it was off before');
   assert.deepEqual(see(3), [`${two} has recovered`]);
@@ -105,27 +111,33 @@ test('keeps events across a restart without duplicates, and logs a version upgra
 });
 
 test('logs a password change, even if it happened while the router was stopped', () => {
-  const events = new Events(EMPTY_RECORD, 0);
+  const events = new NetworkEventLog(EMPTY_RECORD, 0);
   const news = [`${nicknameOf(0)} received the new network password`];
   assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'a' }), []);
   assert.deepEqual(watcher(events)(1, {}, 2, { passwordId: 'b' }), news);
-  assert.deepEqual(watcher(new Events(events.record, 0))(1, {}, 2, { passwordId: 'b' }), []);
-  assert.deepEqual(watcher(new Events(events.record, 0))(1, {}, 2, { passwordId: 'c' }), news);
+  assert.deepEqual(
+    watcher(new NetworkEventLog(events.record, 0))(1, {}, 2, { passwordId: 'b' }),
+    [],
+  );
+  assert.deepEqual(
+    watcher(new NetworkEventLog(events.record, 0))(1, {}, 2, { passwordId: 'c' }),
+    news,
+  );
 });
 
 test('logs a host as relayed only if its direct connection has failed', () => {
-  const see = watcher(new Events(EMPTY_RECORD, 0));
+  const see = watcher(new NetworkEventLog(EMPTY_RECORD, 0));
   see(3);
-  assert.deepEqual(see(3, { relayed: 1 }, 3, { detours: new Set() }), []);
+  assert.deepEqual(see(3, { relayed: 1 }, 3, { relayedPeers: new Set() }), []);
   assert.deepEqual(see(3, { relayed: 1 }, 3), [`${one} is relayed through other hosts`]);
-  assert.deepEqual(see(3, { relayed: 1 }, 3, { detours: new Set() }), [], 'between attempts');
+  assert.deepEqual(see(3, { relayed: 1 }, 3, { relayedPeers: new Set() }), [], 'between attempts');
   assert.deepEqual(see(3), [`${one} is connected directly`]);
 });
 
 test('keeps one hour of history per connection, with the worst sample of each minute', () => {
   const history = new LinkHistory();
-  const look = (minute: number, faults: Faults = {}, seconds = 0): void =>
-    history.look(glimpseOf(madeUpNetwork(3, faults, seconds)), minute * 60_000);
+  const look = (minute: number, faults: SimulatedFaults = {}, seconds = 0): void =>
+    history.addSample(buildNetworkSnapshot(syntheticReport(3, faults, seconds)), minute * 60_000);
   look(100);
   look(130, { lossy: 2 }, 1);
   look(130, {}, 1);

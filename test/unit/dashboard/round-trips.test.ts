@@ -1,10 +1,10 @@
 /** Tests how hosts share RTT measurements, and how the updates are rate-limited. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { readRoundTrips } from '../../../api/overview.js';
+import { decodeRoundTripTimes } from '../../../api/overview.js';
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
-import { RoundTrips } from '../../../dashboard/round-trips.js';
-import type { Page, PageBook, Reader } from '../../../mesh/book/page.js';
+import { RoundTripExchange } from '../../../dashboard/round-trips.js';
+import type { RecordPubSub, RecordSubscriber, SignedRecord } from '../../../mesh/records/record.js';
 
 const [SELF, ONE, TWO] = [1, 2, 3].map((digit) => `7a:00:00:00:00:0${digit}`) as [
   string,
@@ -14,18 +14,18 @@ const [SELF, ONE, TWO] = [1, 2, 3].map((digit) => `7a:00:00:00:00:0${digit}`) as
 
 test('publishes RTTs after the first measurements and again only after a large change', () => {
   const pages: Uint8Array[] = [];
-  let reader: Reader<unknown> | null = null;
-  const book: PageBook = {
-    follow: (_subject, one) => {
-      reader = one as Reader<unknown>;
+  let reader: RecordSubscriber<unknown> | null = null;
+  const book: RecordPubSub = {
+    subscribe: (_subject, one) => {
+      reader = one as RecordSubscriber<unknown>;
     },
-    write: (_subject, _number, content) => pages.push(content),
-    isAuthor: () => true,
+    publish: (_subject, _number, content) => pages.push(content),
+    isOrigin: () => true,
   };
-  const trips = new RoundTrips(book, 0);
+  const trips = new RoundTripExchange(book, 0);
   const measure = (ms: number, nowMs: number): number => {
     const measured = [[ONE, ms] as const, [TWO, null] as const];
-    trips.measured(new Map(measured), nowMs);
+    trips.publish(new Map(measured), nowMs);
     return pages.length;
   };
   assert.equal(measure(10, 10_000), 0, 'more are about to be measured');
@@ -34,12 +34,12 @@ test('publishes RTTs after the first measurements and again only after a large c
   assert.equal(measure(12, 700_000), 1, 'nearly the same');
   assert.equal(measure(25, 710_000), 2);
 
-  const { decode, onPages } = reader as unknown as Reader<unknown>;
-  const said = decode(pages[1] as Uint8Array, {} as Page);
+  const { decode, onRecords } = reader as unknown as RecordSubscriber<unknown>;
+  const said = decode(pages[1] as Uint8Array, {} as SignedRecord);
   const author = parsePeerName(SELF) as PeerName;
-  onPages(author, [said]);
-  const milliseconds = readRoundTrips(trips.report()[SELF] ?? '').get(ONE) ?? 0;
+  onRecords(author, [said]);
+  const milliseconds = decodeRoundTripTimes(trips.report()[SELF] ?? '').get(ONE) ?? 0;
   assert.ok(Math.abs(milliseconds - 25) < 4, `${milliseconds}`);
-  onPages(author, []);
+  onRecords(author, []);
   assert.deepEqual(trips.report(), {});
 });

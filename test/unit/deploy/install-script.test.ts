@@ -25,7 +25,7 @@ import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { installer } from '../../../deploy/package/install-script.js';
+import { renderInstallScript } from '../../../deploy/package/install-script.js';
 import {
   REPOSITORY_TOOLS,
   writeEmptyDeb,
@@ -289,7 +289,7 @@ test('install.sh installs the package with apt', async (t) => {
 });
 
 test('a truncated install.sh runs no command and fails', () => {
-  const script = installer('KEY').trimEnd();
+  const script = renderInstallScript('KEY').trimEnd();
   // Truncate the script at the start of each line, and at every position near its start and end.
   const lineStarts = [...script.matchAll(/\n/g)].map(({ index }) => index + 1);
   const edges = Array.from({ length: 40 }, (_, n) => [11 + n, script.length - 1 - n]).flat();
@@ -302,7 +302,7 @@ test('a truncated install.sh runs no command and fails', () => {
 });
 
 test('install.sh fails on a system that has neither apt nor dnf', async () => {
-  const script = `id() { echo 0; }; command() { false; }\n${installer('KEY')}`;
+  const script = `id() { echo 0; }; command() { false; }\n${renderInstallScript('KEY')}`;
   const { code, stderr } = await run(['sh', '-c', script, 'sh', 'http://192.0.2.1']);
   assert.equal(code, 1);
   assert.match(stderr, /neither apt nor dnf/);

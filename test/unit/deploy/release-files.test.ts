@@ -17,7 +17,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import {
-  notesOf,
+  extractReleaseNotes,
   packChart,
   ReleaseKey,
   signFiles,
@@ -42,7 +42,10 @@ test('the verification commands in the release notes accept signed files and rej
   packChart(projectRoot, out, version);
   const chart = join(out, `weave-net-${version}.tgz`);
   assert.match(await runOk(['tar', '-tzf', chart]), /^weave-net\/Chart\.yaml$/m);
-  const notes = notesOf(readFileSync(join(projectRoot, 'CHANGELOG.md'), 'utf8'), version);
+  const notes = extractReleaseNotes(
+    readFileSync(join(projectRoot, 'CHANGELOG.md'), 'utf8'),
+    version,
+  );
   writeFileSync(join(out, 'release-notes.md'), notes);
   const key = newReleaseKey(t);
   signFiles(out, key);
@@ -116,7 +119,7 @@ test('apt and dnf find the newest package for their architecture and reject tamp
 
 test('a release fails without release notes or without the private signing key', (t) => {
   assert.throws(
-    () => notesOf('# Changelog\n## 3.0.0\n', '3.1.0-beta.1'),
+    () => extractReleaseNotes('# Changelog\n## 3.0.0\n', '3.1.0-beta.1'),
     /no section "## 3\.1\.0"/,
   );
   if (!requireTool(t, 'gpg')) return;

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { decode, encode } from 'dns-packet';
-import { encodeAnswer, judge, limitOf } from '../../../dns/encode-answer.js';
+import { classifyDnsQuery, encodeAnswer, maxResponseBytes } from '../../../dns/encode-answer.js';
 import { NameTable } from '../../../dns/name-table.js';
 import { Zone } from '../../../dns/zone-answers.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
@@ -30,9 +30,9 @@ test('a truncated DNS response contains a random subset of as many addresses as 
   const seen = new Set<string>();
   const query = encode({ type: 'query', questions: [{ type: 'A', name: 'web.weave.local' }] });
   for (let i = 0; i < 500; i++) {
-    const verdict = judge(query, zone, () => false);
+    const verdict = classifyDnsQuery(query, zone, () => false);
     assert.ok(verdict.kind === 'answer');
-    const limit = limitOf(verdict.query, 'udp');
+    const limit = maxResponseBytes(verdict.query, 'udp');
     const bytes = encodeAnswer(verdict.query, verdict.content, limit, random);
     const { answers = [], flag_tc: isCut } = decode(bytes);
     assert.ok(isCut && bytes.length <= 512 && bytes.length > 512 - 16);

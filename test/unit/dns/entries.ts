@@ -1,7 +1,7 @@
 /** Shared fixtures for the DNS tests, and the types of the DNS test vectors. */
 import { type PeerName, parsePeerName } from '../../../core/peer-name.js';
 import { isLive, type NameEntry } from '../../../dns/name-entry.js';
-import { Names } from '../../../dns/names.js';
+import { NameRegistry } from '../../../dns/names.js';
 
 /** A DNS entry in the format of the test vectors. */
 export interface VectorEntry {
@@ -23,13 +23,13 @@ export const fromVector = (entry: VectorEntry): NameEntry => ({
   tombstone: entry.tombstone,
 });
 
-export const US = 10 as PeerName;
-export const OTHER = 11 as PeerName;
+export const LOCAL_PEER = 10 as PeerName;
+export const REMOTE_PEER = 11 as PeerName;
 
 export function entry(changed: Partial<NameEntry> = {}): NameEntry {
   return {
     hostname: 'web.weave.local.',
-    origin: OTHER,
+    origin: REMOTE_PEER,
     containerId: 'c1',
     type: 'A',
     data: '10.32.0.1',
@@ -43,18 +43,18 @@ export function entry(changed: Partial<NameEntry> = {}): NameEntry {
  * Wraps the `Names` state machine with a fake clock and peer list, and records the messages that it
  * sends.
  */
-export class NamesRig {
+export class NamesFixture {
   nowS = 1_700_000_000;
   nowMs = 1000;
-  readonly known = new Set<PeerName>([US, OTHER]);
+  readonly known = new Set<PeerName>([LOCAL_PEER, REMOTE_PEER]);
   readonly broadcasts: (readonly NameEntry[])[] = [];
   readonly news: (readonly NameEntry[])[] = [];
   readonly warnings: string[] = [];
-  readonly names: Names;
+  readonly names: NameRegistry;
 
   constructor() {
-    this.names = new Names(
-      { localPeer: US, domain: 'weave.local.' },
+    this.names = new NameRegistry(
+      { localPeer: LOCAL_PEER, domain: 'weave.local.' },
       {
         clock: { nowMs: () => this.nowMs, wallMs: () => this.nowS * 1000 },
         isKnownPeer: (name) => this.known.has(name),
@@ -62,7 +62,7 @@ export class NamesRig {
       },
     );
     this.names.onBroadcast = (entries) => this.broadcasts.push(entries);
-    this.names.onNews = (entries) => this.news.push(entries);
+    this.names.onPendingAccepted = (entries) => this.news.push(entries);
   }
 
   gossip(entries: readonly NameEntry[], timestamp = this.nowS) {

@@ -3,9 +3,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import type { PeerName } from '../../../core/peer-name.js';
-import { addressCodec } from '../../../dns/legacy/gossip-codec.js';
-import { NamesNews } from '../../../dns/legacy/name-channel.js';
-import { identityOf, isLive, type NameEntry } from '../../../dns/name-entry.js';
+import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
+import { NameGossipUpdate } from '../../../dns/legacy/name-channel.js';
+import { isLive, type NameEntry, nameEntryKey } from '../../../dns/name-entry.js';
 import { NameTable } from '../../../dns/name-table.js';
 
 /** Each field has only a few possible values, so that generated entries often collide. */
@@ -23,7 +23,7 @@ const entries = fc.array(
 );
 
 const textOf = (entry: NameEntry): string =>
-  `${identityOf(entry)} ${entry.version} ${entry.tombstone}`;
+  `${nameEntryKey(entry)} ${entry.version} ${entry.tombstone}`;
 
 function stateOf(table: NameTable): string[] {
   return [...table.all()].map(textOf).sort();
@@ -46,10 +46,12 @@ test('merging DNS entries is commutative', () => {
 test('merging DNS updates in transit gives the same result as applying them one by one', () => {
   fc.assert(
     fc.property(entries, entries, entries, (a, b, c) => {
-      const news = [a, b, c].map((list) => new NamesNews(list, 1));
-      const [first, second, third] = news as [NamesNews, NamesNews, NamesNews];
+      const news = [a, b, c].map((list) => new NameGossipUpdate(list, 1));
+      const [first, second, third] = news as [NameGossipUpdate, NameGossipUpdate, NameGossipUpdate];
       const payloads = [...first.merge(second).merge(third).encode()];
-      const together = payloads.flatMap((payload) => [...addressCodec.decode(payload).entries]);
+      const together = payloads.flatMap((payload) => [
+        ...nameserverGossipCodec.decode(payload).entries,
+      ]);
       assert.deepEqual(stateOf(merged(together)), stateOf(merged(a, b, c)));
     }),
   );
@@ -73,7 +75,7 @@ test('when DNS entries conflict, the highest version wins and the latest tombsto
   fc.assert(
     fc.property(entries, (list) => {
       for (const entry of merged(list).all()) {
-        const rivals = list.filter((other) => identityOf(other) === identityOf(entry));
+        const rivals = list.filter((other) => nameEntryKey(other) === nameEntryKey(entry));
         const version = Math.max(...rivals.map((rival) => rival.version));
         const equals = rivals.filter((rival) => rival.version === version);
         assert.equal(entry.version, version);

@@ -6,19 +6,30 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
 import { parsePeerName } from '../../../core/peer-name.js';
-import { addressCodec } from '../../../dns/legacy/gossip-codec.js';
-import { NamesNews } from '../../../dns/legacy/name-channel.js';
-import { MAX_VERSION, type NameEntry, orderInLists } from '../../../dns/name-entry.js';
+import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
+import { NameGossipUpdate } from '../../../dns/legacy/name-channel.js';
+import { compareForDisplay, MAX_VERSION, type NameEntry } from '../../../dns/name-entry.js';
 import {
   MAX_ENTRIES,
   MAX_ENTRIES_PER_PEER,
   NameTable,
   TOMBSTONE_LIFETIME_S,
 } from '../../../dns/name-table.js';
-import { ASIDE_LIFETIME_MS, MAX_ASIDE_ENTRIES, PEER_GRACE_MS } from '../../../dns/names.js';
+import {
+  MAX_PENDING_ENTRIES,
+  PEER_GRACE_MS,
+  PENDING_ENTRY_LIFETIME_MS,
+} from '../../../dns/names.js';
 import { parseAddress } from '../../../dns/record-data.js';
 import { loadVectors } from '../../support/vectors.js';
-import { entry, fromVector, NamesRig, OTHER, US, type VectorEntry } from './entries.js';
+import {
+  entry,
+  fromVector,
+  LOCAL_PEER,
+  NamesFixture,
+  REMOTE_PEER,
+  type VectorEntry,
+} from './entries.js';
 
 interface Step {
   readonly event: string;
@@ -57,7 +68,7 @@ interface MergeVectors {
 }
 
 const vectors = loadVectors<MergeVectors>('dns-merge.json');
-const listed = (entries: readonly NameEntry[]): NameEntry[] => [...entries].sort(orderInLists);
+const listed = (entries: readonly NameEntry[]): NameEntry[] => [...entries].sort(compareForDisplay);
 const expected = (entries: readonly VectorEntry[] | null | undefined): NameEntry[] =>
   listed((entries ?? []).map(fromVector));
 
@@ -93,14 +104,17 @@ for (const vector of vectors.merges) {
 test('queued DNS updates are merged the same way as in Weave Net 2', () => {
   for (const { a, b, merged } of vectors.sender_accumulation) {
     const [newsA, newsB] = [a, b].map(
-      ({ timestamp, entries }) => new NamesNews(entries.map(fromVector), timestamp),
-    ) as [NamesNews, NamesNews];
+      ({ timestamp, entries }) => new NameGossipUpdate(entries.map(fromVector), timestamp),
+    ) as [NameGossipUpdate, NameGossipUpdate];
     const [payload] = newsA.merge(newsB).encode();
-    const decoded = addressCodec.decode(payload as Uint8Array);
+    const decoded = nameserverGossipCodec.decode(payload as Uint8Array);
     assert.equal(decoded.timestamp, merged.timestamp);
     assert.deepEqual(decoded.entries, merged.entries.map(fromVector));
     const [alone] = newsA.encode();
-    assert.equal(addressCodec.decode(alone as Uint8Array).entries.length, a.entries.length);
+    assert.equal(
+      nameserverGossipCodec.decode(alone as Uint8Array).entries.length,
+      a.entries.length,
+    );
   }
 });
 
@@ -119,7 +133,7 @@ const DEFECTS: ReadonlySet<string> = new Set([
 for (const { name, steps } of vectors.sequences) {
   if (DEFECTS.has(name)) continue;
   test(`DNS event sequence recorded from Weave Net 2: ${name}`, () => {
-    const rig = new NamesRig();
+    const rig = new NamesFixture();
     for (const [index, step] of steps.entries()) {
       if (INTENTIONAL_DIFFERENCES.get(name)?.has(index)) continue;
       const where = `step ${index}: ${step.event}`;
@@ -148,7 +162,7 @@ for (const { name, steps } of vectors.sequences) {
   });
 }
 
-function perform(rig: NamesRig, step: Step) {
+function perform(rig: NamesFixture, step: Step) {
   const { names } = rig;
   const { container = '', ip = '' } = step;
   switch (step.event) {
@@ -200,7 +214,7 @@ test('expiry removes a DNS tombstone dated far in the future', () => {
 });
 
 test('DNS name registration and removal are case-insensitive', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   const address = parseAddress('10.32.0.1');
   for (const name of ['Foo.weave.local.', 'foo.weave.local.', 'FOO.weave.local.']) {
     rig.names.register(name, 'c1', address);
@@ -216,14 +230,14 @@ test('DNS name registration and removal are case-insensitive', () => {
 });
 
 test('a DNS entry repeated within one message is merged only once', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   const result = rig.gossip([entry(), entry({ version: 1 }), entry()]);
   assert.deepEqual(rig.all(), [entry({ version: 1 })]);
   assert.deepEqual(result?.news, [entry({ version: 1 })]);
 });
 
 test('an expired tombstone removes a live DNS entry but is not learned again', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   const old = entry({ tombstone: rig.nowS - TOMBSTONE_LIFETIME_S - 1, version: 1 });
   rig.gossip([old]);
   assert.deepEqual(rig.all(), []);
@@ -237,7 +251,7 @@ test('an expired tombstone removes a live DNS entry but is not learned again', (
 });
 
 test('a gossiped tombstone with a future timestamp removes a live DNS entry and then expires', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   const future = entry({ tombstone: 2 ** 52, version: 1 });
   rig.gossip([future]);
   assert.deepEqual(rig.all(), []);
@@ -250,7 +264,7 @@ test('a gossiped tombstone with a future timestamp removes a live DNS entry and 
 });
 
 test('a forged entry with the maximum version cannot remove or resurrect a local DNS name', () => {
-  const [us, others] = [new NamesRig(), new NameTable()];
+  const [us, others] = [new NamesFixture(), new NameTable()];
   us.names.onBroadcast = (entries) => void others.merge(entries.filter(isUsable));
   const isUsable = ({ version }: NameEntry): boolean => version <= MAX_VERSION;
   const seen = (): string[] => [...others.lookUp('web.weave.local.')].map(({ data }) => data);
@@ -274,7 +288,7 @@ test('a forged entry with the maximum version cannot remove or resurrect a local
 });
 
 test('DNS entries from an unknown peer are held until that peer joins the topology', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   const unknownPeer = 77 as PeerName;
   assert.deepEqual(rig.gossip([entry({ origin: unknownPeer })]), { news: [], relayed: [] });
   rig.pass(2000);
@@ -286,48 +300,48 @@ test('DNS entries from an unknown peer are held until that peer joins the topolo
 });
 
 test('DNS entries held for unknown peers are limited in number and expire', () => {
-  const rig = new NamesRig();
-  const names = Array.from({ length: MAX_ASIDE_ENTRIES + 10 }, (_, i) =>
+  const rig = new NamesFixture();
+  const names = Array.from({ length: MAX_PENDING_ENTRIES + 10 }, (_, i) =>
     entry({ origin: (100 + (i % 50)) as PeerName, hostname: `h${i}.` }),
   );
   rig.gossip(names);
-  assert.ok((rig.names.counters['names-aside-dropped'] ?? 0) >= 10);
-  rig.pass(ASIDE_LIFETIME_MS + 2000);
+  assert.ok((rig.names.counters['names-pending-dropped'] ?? 0) >= 10);
+  rig.pass(PENDING_ENTRY_LIFETIME_MS + 2000);
   for (const name of names) rig.known.add(name.origin);
   rig.pass(2000);
   assert.deepEqual(rig.all(), []);
 });
 
 test('the DNS names of a peer survive a short disconnection but not a long one', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   rig.gossip([entry()]);
-  rig.known.delete(OTHER);
-  rig.names.handlePeerGone(OTHER, rig.nowMs);
+  rig.known.delete(REMOTE_PEER);
+  rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
   rig.pass(PEER_GRACE_MS - 1000);
-  rig.known.add(OTHER);
+  rig.known.add(REMOTE_PEER);
   rig.pass(60_000);
   assert.deepEqual(rig.addresses('web.weave.local.'), ['10.32.0.1']);
-  rig.known.delete(OTHER);
-  rig.names.handlePeerGone(OTHER, rig.nowMs);
+  rig.known.delete(REMOTE_PEER);
+  rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
   rig.pass(PEER_GRACE_MS + 1000);
   assert.deepEqual(rig.all(), []);
-  rig.known.add(OTHER);
+  rig.known.add(REMOTE_PEER);
   rig.pass(1000);
   assert.deepEqual(
     rig.addresses('web.weave.local.'),
     ['10.32.0.1'],
     'neighbours need not repeat it',
   );
-  rig.known.delete(OTHER);
-  rig.names.handlePeerGone(OTHER, rig.nowMs);
-  rig.pass(PEER_GRACE_MS + ASIDE_LIFETIME_MS + 2000);
-  rig.known.add(OTHER);
+  rig.known.delete(REMOTE_PEER);
+  rig.names.handlePeerGone(REMOTE_PEER, rig.nowMs);
+  rig.pass(PEER_GRACE_MS + PENDING_ENTRY_LIFETIME_MS + 2000);
+  rig.known.add(REMOTE_PEER);
   rig.pass(1000);
   assert.deepEqual(rig.all(), []);
 });
 
 test('DNS gossip from a peer with excessive clock skew is ignored without closing the connection', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   assert.equal(rig.gossip([entry()], rig.nowS + 901), null);
   assert.deepEqual(rig.all(), []);
   assert.deepEqual(rig.warnings, ['clock-skew']);
@@ -338,14 +352,14 @@ test('DNS gossip from a peer with excessive clock skew is ignored without closin
 });
 
 test('clock skew raises no DNS warning for a peer that publishes signed records', () => {
-  const rig = new NamesRig();
-  rig.names.speaksForItself = () => true;
+  const rig = new NamesFixture();
+  rig.names.publishesSignedNames = () => true;
   assert.equal(rig.gossip([entry()], rig.nowS + 31_536_000), null);
   assert.deepEqual([rig.warnings, rig.names.clockSkewS(rig.nowMs)], [[], null]);
 });
 
 test('DNS names from a different domain are stored unchanged and raise a warning', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   rig.gossip([entry({ hostname: 'web.other.local.' }), entry()]);
   assert.deepEqual(rig.warnings, ['other-domain']);
   assert.equal(rig.names.counters['names-other-domain'], 1);
@@ -355,7 +369,7 @@ test('DNS names from a different domain are stored unchanged and raise a warning
 });
 
 test('DNS entries are limited per peer, and tombstones are evicted to make room for live entries', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   const many = Array.from({ length: MAX_ENTRIES_PER_PEER + 5 }, (_, i) =>
     entry({ hostname: `h${i}.weave.local.`, tombstone: i < 100 ? rig.nowS : 0 }),
   );
@@ -372,7 +386,7 @@ test('DNS entries are limited per peer, and tombstones are evicted to make room 
 });
 
 test('hostile peers cannot exceed the DNS table limit or block local registrations', () => {
-  const table = new NameTable(US);
+  const table = new NameTable(LOCAL_PEER);
   const deep = 'a.'.repeat(100);
   for (let peer = 0; peer * MAX_ENTRIES_PER_PEER < MAX_ENTRIES; peer++) {
     const origin = (1000 + peer) as PeerName;
@@ -384,17 +398,17 @@ test('hostile peers cannot exceed the DNS table limit or block local registratio
   }
   const before = table.size;
   const beyond = Array.from({ length: MAX_ENTRIES_PER_PEER }, (_, i) =>
-    entry({ origin: OTHER, hostname: `x${i}.weave.local.` }),
+    entry({ origin: REMOTE_PEER, hostname: `x${i}.weave.local.` }),
   );
   table.merge(beyond);
   assert.equal(table.size, MAX_ENTRIES);
   assert.ok(before < MAX_ENTRIES, 'not all of the deep names were taken');
-  const own = entry({ origin: US, hostname: 'mine.weave.local.' });
+  const own = entry({ origin: LOCAL_PEER, hostname: 'mine.weave.local.' });
   assert.equal(table.merge([own]).refused, 0);
 });
 
 test('registering more DNS names than the per-host limit fails with names-full', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   const add = (i: number) =>
     rig.names.register(`h${i}.weave.local.`, 'c1', parseAddress('10.0.0.1'));
   for (let i = 0; i < MAX_ENTRIES_PER_PEER; i++) add(i);
@@ -404,7 +418,7 @@ test('registering more DNS names than the per-host limit fails with names-full',
 });
 
 test('the subdomain and reverse DNS indexes contain only live entries', () => {
-  const rig = new NamesRig();
+  const rig = new NamesFixture();
   const { table } = rig.names;
   rig.names.register('a.b.weave.local.', 'c1', parseAddress('10.32.0.1'));
   rig.names.register('a.b.weave.local.', 'c2', parseAddress('fd00::1'));
@@ -417,11 +431,11 @@ test('the subdomain and reverse DNS indexes contain only live entries', () => {
   rig.names.remove({ containerId: 'c2' });
   assert.ok(!table.hasNamesBelow('b.weave.local.'));
   assert.equal(rig.names.own().length, 0);
-  assert.ok(rig.all().every(({ origin }) => origin === US));
+  assert.ok(rig.all().every(({ origin }) => origin === LOCAL_PEER));
 });
 
 test('removing a DNS name does not scan the whole table', () => {
-  const { names } = new NamesRig();
+  const { names } = new NamesFixture();
   for (let i = 0; i < 9_000; i++) {
     const record = { type: 'A', data: `10.32.${i >> 8}.${i & 255}` } as const;
     names.register(`n${i}.weave.local.`, `c${i}`, record);
@@ -441,6 +455,6 @@ test('removing a DNS name does not scan the whole table', () => {
 
 test('a large DNS update is marked as bulk, but a small one is not', () => {
   const names = Array.from({ length: 100 }, (_, i) => entry({ containerId: `c${i}` }));
-  const news = [names.slice(0, 3), names].map((entries) => new NamesNews(entries, 0).isBulk);
+  const news = [names.slice(0, 3), names].map((entries) => new NameGossipUpdate(entries, 0).isBulk);
   assert.deepEqual(news, [false, true]);
 });

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { QueryLimits } from '../../../dns/query-limits.js';
-import { Upstreams } from '../../../dns/upstreams.js';
+import { UpstreamResolvers } from '../../../dns/upstreams.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 
 test('a client that floods the DNS server is rate-limited without affecting other clients', () => {
@@ -29,7 +29,7 @@ test('a newly allowed DNS client is served immediately, and a disallowed one unt
 test('DNS error responses are limited to 10 per second per client, with a burst of 20', () => {
   const limits = new QueryLimits(() => true);
   const allowedErrors = (nowMs: number): number =>
-    Array.from({ length: 100 }, () => limits.mayTellError('a', nowMs)).filter(Boolean).length;
+    Array.from({ length: 100 }, () => limits.allowErrorResponse('a', nowMs)).filter(Boolean).length;
   assert.deepEqual([allowedErrors(1000), allowedErrors(1000), allowedErrors(2000)], [20, 0, 10]);
 });
 
@@ -45,7 +45,7 @@ test('access is checked once for each of 10,000 distinct DNS clients', () => {
 
 function upstreamsWith(...addresses: string[]) {
   const loops: string[] = [];
-  const upstreams = new Upstreams({
+  const upstreams = new UpstreamResolvers({
     random: new SeededRandom(1),
     onLoop: (address) => loops.push(address),
   });

@@ -14,7 +14,7 @@ import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { RequestError } from '../../../core/errors.js';
 import { silentLogger } from '../../../core/log.js';
-import { ApiProxy, type CreateHook } from '../../../docker/api-proxy.js';
+import { ApiProxy, type ContainerCreateHook } from '../../../docker/api-proxy.js';
 
 const ID = 'ab'.repeat(32);
 const LARGE_BYTES = 3 * 1024 * 1024;
@@ -31,7 +31,7 @@ async function textOf(message: IncomingMessage): Promise<string> {
   return Buffer.concat(chunks).toString();
 }
 
-const UNCHANGED: CreateHook = async (body) => ({ body, afterCreate: async () => {} });
+const UNCHANGED: ContainerCreateHook = async (body) => ({ body, afterCreate: async () => {} });
 
 async function start(t: TestContext, beforeCreate = UNCHANGED) {
   const folder = mkdtempSync(join(tmpdir(), 'proxy-'));

@@ -1,9 +1,9 @@
 /** Helpers that parse router command lines for the Docker tests. */
 import assert from 'node:assert/strict';
-import { interpretStart } from '../../../router/options/router-config.js';
+import { parseStartRequest } from '../../../router/options/router-config.js';
 
 const start = (argv: readonly string[]) =>
-  interpretStart({
+  parseStartRequest({
     argv,
     env: {},
     readFile: (path) => ({ ok: false, missing: true, text: `${path} does not exist` }),
@@ -11,13 +11,13 @@ const start = (argv: readonly string[]) =>
     version: '3.0.0',
   });
 
-export function configOf(...argv: string[]) {
+export function parseRouterConfig(...argv: string[]) {
   const request = start(argv);
   assert.ok(request.kind === 'run', JSON.stringify(request));
   return request.loaded.config;
 }
 
-export function errorOf(...argv: string[]): string {
+export function routerConfigError(...argv: string[]): string {
   const request = start(argv);
   assert.ok(request.kind === 'exit' && request.code === 2, JSON.stringify(request));
   return request.stderr;

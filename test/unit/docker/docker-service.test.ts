@@ -7,12 +7,12 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { type Ip, parseCidr, parseIp } from '../../../core/ip.js';
-import { Ipv6Twins } from '../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
 import { DockerService, type DockerServiceDeps } from '../../../docker/docker-service.js';
 import type { StoredLease } from '../../../docker/state.js';
 import { testEnv } from '../../support/env.js';
 import { waitFor } from '../../support/wait.js';
-import { configOf } from './config-rig.js';
+import { parseRouterConfig } from './config-rig.js';
 
 const ADDRESS = '10.36.0.5';
 
@@ -34,7 +34,13 @@ function makeService({
   };
   const service = new DockerService(
     {
-      config: { ...configOf().docker, managed: null, meshSocket, globalSocket: null, proxy: null },
+      config: {
+        ...parseRouterConfig().docker,
+        managed: null,
+        meshSocket,
+        globalSocket: null,
+        proxy: null,
+      },
       bridge: 'weave',
       engineSockets,
       naming: null,
@@ -47,7 +53,7 @@ function makeService({
           touch: () => {},
         }),
       },
-      hostModules: { twins: new Ipv6Twins(null) },
+      hostDeps: { twins: new Ipv6Mapping(null) },
       ipam: { runner, defaultSubnet: parseCidr('10.36.0.0/16') },
       env: testEnv(),
       names: null,

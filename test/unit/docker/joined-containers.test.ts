@@ -2,16 +2,16 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
-import { Ipv6Twins } from '../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
 import { JoinedContainers } from '../../../docker/joined-containers.js';
-import { Leases } from '../../../docker/leases.js';
+import { DockerLeases } from '../../../docker/leases.js';
 import type { Attachment } from '../../../host/linux/link-state.js';
 
 const [WEB, NETWORK] = ['c'.repeat(64), 'n'.repeat(64)];
 const CIDR = parseCidr('10.36.0.1/21');
 
 test("tracks a restarted container's new bridge port and registers its DNS names once per start", async () => {
-  const leases = new Leases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
+  const leases = new DockerLeases([], { nowMs: () => 0, wallMs: () => 0 }, () => {});
   const ports = new Map<string, string>();
   const named: string[] = [];
   let isUp = false;
@@ -19,12 +19,12 @@ test("tracks a restarted container's new bridge port and registers its DNS names
   const joined = new JoinedContainers({
     leases,
     engines: {
-      present: async () => ['/run/docker.sock'],
+      responsiveSockets: async () => ['/run/docker.sock'],
       network: async () =>
         ({ Containers: { [WEB]: { Name: 'web', EndpointID: endpoint } } }) as never,
       aliases: async () => new Map([[NETWORK, ['shop', WEB.slice(0, 12)]]]),
     },
-    twins: new Ipv6Twins(parseCidr('fd00::/96')),
+    twins: new Ipv6Mapping(parseCidr('fd00::/96')),
     links: { complete: async () => {} },
     host: {
       attachments: async () => [
@@ -38,7 +38,7 @@ test("tracks a restarted container's new bridge port and registers its DNS names
     workloads: {
       containerState: () => 'running',
       expect: (id, port) => void ports.set(port ?? '', id),
-      book: { ports: () => ports, isAttached: () => ports.size > 0, wishOf: () => null },
+      registry: { ports: () => ports, isAttached: () => ports.size > 0, getSpec: () => null },
     },
     names: {
       workloadAttached: async (_id, cidrs, names) => void named.push(`${names} ${cidrs}`),
@@ -50,11 +50,11 @@ test("tracks a restarted container's new bridge port and registers its DNS names
     const state = { id: endpoint, network: NETWORK, sandbox: '/run/x', hasMulticastRoute: false };
     leases.update(CIDR.address, { endpoint: state });
     isUp = false;
-    await joined.settleAll();
+    await joined.setUpPending();
     assert.equal(named.length, Number(digit) - 1, 'the engine is still about to give it addresses');
     isUp = true;
-    await joined.settleAll();
-    await joined.settleAll();
+    await joined.setUpPending();
+    await joined.setUpPending();
   }
   assert.deepEqual([...ports.keys()], ['vethwed11111111', 'vethwed22222222']);
   const expected = 'web.,shop. 10.36.0.1/21,fd00::a24:1/117';

@@ -1,10 +1,10 @@
 /** Tests parsing of the router's Docker options. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { configOf, errorOf } from './config-rig.js';
+import { parseRouterConfig, routerConfigError } from './config-rig.js';
 
 test('enables both Docker network drivers and the API proxy by default', () => {
-  const { meshSocket, globalSocket, proxy, managed } = configOf().docker;
+  const { meshSocket, globalSocket, proxy, managed } = parseRouterConfig().docker;
   assert.equal(meshSocket, '/run/docker/plugins/weavemesh.sock');
   assert.equal(globalSocket, '/run/docker/plugins/weave.sock');
   assert.deepEqual(proxy, { socketPath: '/run/weave/docker.sock', isDefault: true });
@@ -12,18 +12,18 @@ test('enables both Docker network drivers and the API proxy by default', () => {
 });
 
 test('--proxy, -H and --no-default-ipalloc configure the Docker API proxy', () => {
-  assert.equal(configOf('--proxy=false').docker.proxy, null);
-  assert.equal(configOf('-H', 'unix:///x').docker.proxy?.socketPath, '/x');
-  assert.equal(configOf('--no-default-ipalloc').docker.proxy?.isDefault, false);
+  assert.equal(parseRouterConfig('--proxy=false').docker.proxy, null);
+  assert.equal(parseRouterConfig('-H', 'unix:///x').docker.proxy?.socketPath, '/x');
+  assert.equal(parseRouterConfig('--no-default-ipalloc').docker.proxy?.isDefault, false);
 });
 
 test('parses --docker-api as a list of Unix sockets, which may be empty', () => {
-  assert.deepEqual(configOf('--docker-api=').engineSockets, []);
-  assert.deepEqual(configOf('--docker-api=unix:///a,/b').engineSockets, ['/a', '/b']);
+  assert.deepEqual(parseRouterConfig('--docker-api=').engineSockets, []);
+  assert.deepEqual(parseRouterConfig('--docker-api=unix:///a,/b').engineSockets, ['/a', '/b']);
 });
 
 test('rejects TCP addresses for the Docker proxy and for --docker-api', () => {
-  assert.match(errorOf('-H', 'tcp://:12375'), /^-H: expected a Unix socket .*TCP/);
-  const error = errorOf('--docker-api=tcp://127.0.0.1:2375');
+  assert.match(routerConfigError('-H', 'tcp://:12375'), /^-H: expected a Unix socket .*TCP/);
+  const error = routerConfigError('--docker-api=tcp://127.0.0.1:2375');
   assert.match(error, /^--docker-api: expected Unix sockets like unix:/);
 });

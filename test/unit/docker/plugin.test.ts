@@ -8,13 +8,13 @@ import { test } from 'node:test';
 import { RequestError } from '../../../core/errors.js';
 import { type Ip, parseCidr } from '../../../core/ip.js';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../core/ipv4.js';
-import { Ipv6Twins } from '../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../core/ipv6-mapping.js';
 import { silentLogger } from '../../../core/log.js';
-import { type EngineAddresses, IpamDriver } from '../../../docker/ipam-driver.js';
-import { Leases } from '../../../docker/leases.js';
+import { type DockerAddressAllocator, IpamDriver } from '../../../docker/ipam-driver.js';
+import { DockerLeases } from '../../../docker/leases.js';
 import { NetworkDriver, type NetworkSettings } from '../../../docker/network-driver.js';
-import { answerEngine } from '../../../docker/plugin-app.js';
-import { hostRangeOf } from '../../../ipam/space/range.js';
+import { createPluginListener } from '../../../docker/plugin-app.js';
+import { cidrToHostRange } from '../../../ipam/space/range.js';
 import { testEnv } from '../../support/env.js';
 import { inject } from '../../support/inject.js';
 
@@ -23,15 +23,15 @@ const endpointId = (digit: number): string => `${digit}`.repeat(64);
 const container = (name: string) => ({ id: name.repeat(32).slice(0, 64), name, engine: 'x' });
 
 /** A fake allocator that returns the lowest free address. */
-class FakeAddresses implements EngineAddresses {
+class FakeAddresses implements DockerAddressAllocator {
   readonly defaultSubnet = parseCidr('10.36.0.0/16');
   readonly held = new Map<Ip, string>();
   readonly runner: {
-    -readonly [Name in keyof EngineAddresses['runner']]: EngineAddresses['runner'][Name];
+    -readonly [Name in keyof DockerAddressAllocator['runner']]: DockerAddressAllocator['runner'][Name];
   } = {
     allocate: async ({ subnet }, { signal } = {}) => {
       const range = subnet ?? this.defaultSubnet;
-      const { start, end } = hostRangeOf(toIpv4Cidr(range));
+      const { start, end } = cidrToHostRange(toIpv4Cidr(range));
       for (let number = start as Ipv4; number < end; number++) {
         const address = formatIpv4(number);
         if (this.held.has(address)) continue;
@@ -55,7 +55,7 @@ class FakeAddresses implements EngineAddresses {
 
 class PluginRig {
   readonly addresses = new FakeAddresses();
-  readonly leases: Leases;
+  readonly leases: DockerLeases;
   readonly links = new Map<string, string>();
   readonly files = new Map<string, string>();
   /** MTU of the most recently created interface. */
@@ -70,7 +70,7 @@ class PluginRig {
 
   constructor() {
     const clock = { nowMs: () => this.nowMs, wallMs: () => this.nowMs };
-    this.leases = new Leases([], clock, () => {});
+    this.leases = new DockerLeases([], clock, () => {});
     this.ipam = new IpamDriver({
       addresses: this.addresses,
       leases: this.leases,
@@ -98,7 +98,7 @@ class PluginRig {
         farEnd: (endpoint) => `vethweg${endpoint.slice(0, 8)}`,
         remove: async (endpoint) => void this.links.delete(endpoint),
       },
-      twins: new Ipv6Twins(parseCidr('fd00:1:2::/96')),
+      twins: new Ipv6Mapping(parseCidr('fd00:1:2::/96')),
       editFile: (path, edit) => {
         const text = this.files.get(path);
         if (text === undefined) throw new Error('ENOENT');
@@ -112,7 +112,7 @@ class PluginRig {
       env: testEnv(),
     });
     const deps = { network, ipam, counters: this.counters, log: silentLogger };
-    this.#app = answerEngine({ scope: 'local' }, deps);
+    this.#app = createPluginListener({ scope: 'local' }, deps);
   }
 
   async send(method: string, body: string | Buffer): Promise<{ status: number; text: string }> {

@@ -2,8 +2,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../core/ip.js';
-import { parseExactly, stringifyExactly } from '../../../docker/json-digits.js';
-import { type Json, ownNameOf, type ProxyRules, planCreate } from '../../../docker/proxy-rules.js';
+import { parseLosslessJson, stringifyLosslessJson } from '../../../docker/lossless-json.js';
+import {
+  containerFqdn,
+  type JsonObject,
+  type ProxyRules,
+  planContainerCreate,
+} from '../../../docker/proxy-rules.js';
 
 const RULES: ProxyRules = {
   isDefault: true,
@@ -16,7 +21,7 @@ const RULES: ProxyRules = {
 };
 const DEFAULT = { network: 'weave', subnet: null, address: null };
 
-const plan = (body: Json, name = '', rules = RULES) => planCreate(body, name, rules);
+const plan = (body: JsonObject, name = '', rules = RULES) => planContainerCreate(body, name, rules);
 const withCidr = (value: string, mode = 'default') =>
   plan({ Env: ['A=1', `WEAVE_CIDR=${value}`], HostConfig: { NetworkMode: mode } });
 
@@ -49,7 +54,7 @@ test('adds the hostname, domain and DNS server to a create request and keeps all
 test('derives the hostname from a label or the container name using the configured pattern', () => {
   const naming = { label: 'app', match: /^aws-(\d+)-(.*)$/g, replacement: `\${2}-$1` };
   const rules = { ...RULES, dns: { address: '1.2.3.4', domain: 'weave.local', naming } };
-  const hostname = (body: Json, name: string) => plan(body, name, rules)?.body['Hostname'];
+  const hostname = (body: JsonObject, name: string) => plan(body, name, rules)?.body['Hostname'];
   assert.equal(hostname({}, 'aws-12-shop'), 'shop-12');
   assert.equal(hostname({ Labels: { app: 'aws-7-till' } }, 'other'), 'till-7');
   assert.equal(hostname({ Labels: { app: '' } }, 'other'), 'other');
@@ -86,16 +91,16 @@ test('does not rewrite containers that use another network mode or lack a requir
 test("returns a container's own hostname unless ExtraHosts already maps it to an address", () => {
   const [Hostname, Domainname] = ['web', 'weave.local'];
   const withHosts = (...ExtraHosts: string[]) =>
-    ownNameOf({ Hostname, Domainname, HostConfig: { ExtraHosts } }, 'f'.repeat(64));
+    containerFqdn({ Hostname, Domainname, HostConfig: { ExtraHosts } }, 'f'.repeat(64));
   assert.equal(withHosts('web2:10.1.1.1', 'db:10.1.1.2'), 'web.weave.local');
   assert.equal(withHosts('web:10.1.1.1'), null);
   assert.equal(withHosts('web.weave.local=10.1.1.1'), null);
-  assert.equal(ownNameOf({ Hostname: '' }, 'f'.repeat(64)), 'f'.repeat(12));
+  assert.equal(containerFqdn({ Hostname: '' }, 'f'.repeat(64)), 'f'.repeat(12));
 });
 
 test('preserves 64-bit integers when parsing and serialising JSON', () => {
   const text = '{"a":9223372036854771712,"b":"9223372036854771712","c":[-1234567890123456789,1.5]}';
-  assert.equal(stringifyExactly(parseExactly(text)), text);
+  assert.equal(stringifyLosslessJson(parseLosslessJson(text)), text);
   const tricky = '{"a":"\\\\\\"9223372036854771712","b":"\\u0000"}';
-  assert.equal(stringifyExactly(parseExactly(tricky)), tricky);
+  assert.equal(stringifyLosslessJson(parseLosslessJson(tricky)), tricky);
 });

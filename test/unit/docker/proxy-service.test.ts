@@ -21,6 +21,6 @@ test("the proxy socket takes on the engine socket's permissions when the engine 
   assert.equal(mode(), 0o600);
   writeFileSync(engine, '');
   chmodSync(engine, 0o660);
-  service.openToUsersOfEngine();
+  service.copyEngineSocketPermissions();
   assert.equal(mode(), 0o660);
 });

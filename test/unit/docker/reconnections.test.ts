@@ -32,8 +32,8 @@ function rig(stored: readonly Reconnection[] = []) {
     env,
     save: async () => state.saved.push(reconnections.list().length),
     engines: {
-      present: async () => state.sockets,
-      idOf: async (_socket, id) => (state.exists ? id : null),
+      responsiveSockets: async () => state.sockets,
+      resolveContainerId: async (_socket, id) => (state.exists ? id : null),
       network: async () => (state.hasNetwork ? ({} as never) : null),
       aliases: async () => new Map(state.isConnected ? [[WEB.network, []]] : []),
       disconnect: async () => {

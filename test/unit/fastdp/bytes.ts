@@ -1,7 +1,7 @@
 /** Types and decoding helpers for the sleeve test vectors in test/vectors/sleeve.json. */
 import { fromHex } from '../../../core/bytes.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { Datagram } from '../../../fastdp/inbound/datagram.js';
+import { ReceivedDatagram } from '../../../fastdp/inbound/datagram.js';
 import { loadVectors } from '../../support/vectors.js';
 
 export interface VectorFrame {
@@ -103,15 +103,19 @@ export function nameFromHex(text: string): PeerName {
 }
 
 /** Wraps a byte range as a received datagram. */
-export function datagramOf(buffer: Uint8Array, offset = 0, bytes = buffer.length): Datagram {
-  return Object.assign(new Datagram(), { buffer, offset, bytes });
+export function makeReceivedDatagram(
+  buffer: Uint8Array,
+  offset = 0,
+  bytes = buffer.length,
+): ReceivedDatagram {
+  return Object.assign(new ReceivedDatagram(), { buffer, offset, bytes });
 }
 
 /**
  * Returns the bytes of a vector frame. If the vector has no hex dump, returns zeros, with the
  * connection UID filled in for a heartbeat.
  */
-export function frameOf(frame: VectorFrame): Uint8Array {
+export function vectorFrameBytes(frame: VectorFrame): Uint8Array {
   if (frame.frame_hex !== undefined) return fromHex(frame.frame_hex);
   const bytes = new Uint8Array(frame.length);
   if (frame.connection_uid !== undefined) {

@@ -9,13 +9,13 @@ import { SendKeys } from '../../../fastdp/keys/aead-keys.js';
 import { readU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
 import { PORT } from '../../sim/world/data-planes.js';
 import { MAC_A, MAC_B } from '../../sim/world/frames.js';
-import { greet, NAME_A, type Pair, pair, udp } from '../../sim/world/two-planes.js';
+import { type DataPlanePair, exchangeArp, NAME_A, pair, udp } from '../../sim/world/two-planes.js';
 
 /**
  * Sends 1,000 frames in each direction, in batches, and rekeys while frames are in flight. The
  * first two payload bytes of each frame hold its sequence number.
  */
-function exchange({ network, a, b, aId }: Pair): void {
+function exchange({ network, a, b, aId }: DataPlanePair): void {
   for (let batch = 0; batch < 200; batch++) {
     for (const [node, source, destination] of [
       [a, MAC_A, MAC_B],
@@ -37,14 +37,14 @@ function exchange({ network, a, b, aId }: Pair): void {
 for (const cipher of ['nacl', 'aes-256-gcm', 'aegis-256'] as const) {
   test(`rekeying every ten frames neither drops nor reorders frames (${cipher})`, () => {
     const here = pair(cipher);
-    greet(here);
+    exchangeArp(here);
     exchange(here);
     for (const node of [here.a, here.b]) {
       assert.equal(node.tap.frames.length, 1000);
       const { drops, keyChanges } = node.plane.status(here.network.nowMs);
       for (const reason of ['forged', 'replayed', 'epoch-unknown']) assert.equal(drops[reason], 0);
       assert.equal(keyChanges, 200);
-      // // DF and non-DF frames may be reordered relative to each other, but each class stays in
+      // DF and non-DF frames may be reordered relative to each other, but each class stays in
       // order.
       for (const df of [true, false]) {
         const numbers = node.tap.frames
@@ -61,7 +61,7 @@ for (const cipher of ['nacl', 'aes-256-gcm', 'aegis-256'] as const) {
   test(`rekeying under 33% packet loss causes no additional drops (${cipher})`, () => {
     const here = pair(cipher);
     const { network, a, b } = here;
-    greet(here);
+    exchangeArp(here);
     network.underlay.loss = 0.33;
     exchange(here);
     for (const node of [a, b]) {
@@ -75,7 +75,7 @@ for (const cipher of ['nacl', 'aes-256-gcm', 'aegis-256'] as const) {
   test(`traffic resumes after two rekeys during a total UDP outage (${cipher})`, () => {
     const here = pair(cipher);
     const { network, a, b, aId } = here;
-    greet(here);
+    exchangeArp(here);
     network.underlay.loss = 1;
     for (const epoch of [2, 3]) {
       network.capture(a, udp(60, true));
@@ -90,7 +90,7 @@ for (const cipher of ['nacl', 'aes-256-gcm', 'aegis-256'] as const) {
 
 test('the connection fails when its key reaches the encryption limit', (t) => {
   const { network, a, b, aId, bId } = pair('aes-256-gcm');
-  t.mock.getter(SendKeys.prototype, 'isWornOut', () => network.nowMs > 30_000);
+  t.mock.getter(SendKeys.prototype, 'isExhausted', () => network.nowMs > 30_000);
   network.run(20_000);
   assert.deepEqual([a.failed.size, b.failed.size], [0, 0]);
   network.run(20_000);
@@ -101,7 +101,7 @@ test('the connection fails when its key reaches the encryption limit', (t) => {
 test('drops and counts forged datagrams and replays from any key epoch', () => {
   const here = pair('aes-256-gcm');
   const { network, a, b, aId } = here;
-  greet(here);
+  exchangeArp(here);
   for (let i = 0; i < 40; i++) {
     if (i > 0 && i % 8 === 0) network.renewKeys(aId, 1 + i / 8);
     network.capture(a, udp(1000, true));

@@ -1,30 +1,33 @@
 /** Tests the data plane over an IPv6 underlay and over a dual-stack underlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Network, type Node, setRoutes } from '../../sim/world/data-planes.js';
-import { ethernet, ipv6Packet, MAC_A, MAC_ALL } from '../../sim/world/frames.js';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
+import { ethernet, ipv6Packet, MAC_A, MAC_BROADCAST } from '../../sim/world/frames.js';
 import {
   ALL_CIPHERS,
   arp,
-  greet,
+  type DataPlanePair,
+  exchangeArp,
   KEY,
   NAME_A,
   NAME_B,
   NAME_C,
-  type Pair,
   pair,
   udp,
 } from '../../sim/world/two-planes.js';
 
-const overIpv6 = (change: (network: Network) => void = () => {}) => {
-  return (network: Network): void => {
+const overIpv6 = (change: (network: DataPlaneNetwork) => void = () => {}) => {
+  return (network: DataPlaneNetwork): void => {
     network.family = 6;
     change(network);
   };
 };
 
 /** Sends frames from `a` and returns the frames that arrive at `b`. */
-function carry({ network, a, b }: Pair, ...frames: readonly Uint8Array[]): readonly Uint8Array[] {
+function carry(
+  { network, a, b }: DataPlanePair,
+  ...frames: readonly Uint8Array[]
+): readonly Uint8Array[] {
   for (const node of [a, b]) node.tap.frames.length = 0;
   network.capture(a, ...frames);
   network.run(5);
@@ -51,13 +54,13 @@ test('a frame within the MTU is never fragmented over an IPv6 underlay', () => {
     [each, drop] as const,
   ])) {
     const here = pair(cipher, drops);
-    greet(here);
+    exchangeArp(here);
     const mtu = Number(here.a.attributes.get(here.aId)?.['mtu']);
     const frames = [
       ethernet(0x86dd, ipv6Packet(mtu - 40)),
       udp(mtu, true),
       udp(mtu, false),
-      udp(mtu, false, MAC_A, MAC_ALL),
+      udp(mtu, false, MAC_A, MAC_BROADCAST),
     ];
     assert.deepEqual(carry(here, ...frames), frames);
     const sent = here.a.datagrams.sent.slice(-frames.length);
@@ -73,7 +76,7 @@ test('an underlay with an MTU of 1,280 still carries 1,280-byte IPv6 workload pa
       underlay.realMtu = 1280;
     }),
   );
-  greet(here);
+  exchangeArp(here);
   const { a, aId } = here;
   assert.equal(a.attributes.get(aId)?.['mtu'], 1172);
   const packets = [1172, 1173, 1280].map((bytes) => ethernet(0x86dd, ipv6Packet(bytes - 40)));
@@ -91,7 +94,7 @@ test('an underlay with an MTU of 1,280 still carries 1,280-byte IPv6 workload pa
 
 test('the overlay MTU tracks an IPv6 path MTU that decreases and then recovers', () => {
   const here = pair('aes-256-gcm', overIpv6());
-  greet(here);
+  exchangeArp(here);
   const { network, a, aId } = here;
   network.underlay.realMtu = 1280;
   for (let ms = 0; ms < 10_000; ms += 20) {
@@ -101,17 +104,17 @@ test('the overlay MTU tracks an IPv6 path MTU that decreases and then recovers',
   assert.equal(a.attributes.get(aId)?.['mtu'], 1172);
   network.underlay.realMtu = 1500;
   network.run(5 * 60_000);
-  greet(here);
+  exchangeArp(here);
   network.run(1_000);
   assert.equal(a.attributes.get(aId)?.['mtu'], 1392);
 });
 
 test('broadcast and multicast frames reach both IPv4 and IPv6 neighbours', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name)) as [
-    Node,
-    Node,
-    Node,
+    DataPlaneNode,
+    DataPlaneNode,
+    DataPlaneNode,
   ];
   setRoutes(network, [
     [a, b],

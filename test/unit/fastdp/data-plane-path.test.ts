@@ -1,15 +1,22 @@
 /** Tests the data plane over paths with a small or changing MTU, packet loss or a total outage. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Network, setRoutes } from '../../sim/world/data-planes.js';
-import { ethernet, ipv4Packet, ipv6Packet, MAC_A, MAC_ALL, MAC_B } from '../../sim/world/frames.js';
+import { DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
+import {
+  ethernet,
+  ipv4Packet,
+  ipv6Packet,
+  MAC_A,
+  MAC_B,
+  MAC_BROADCAST,
+} from '../../sim/world/frames.js';
 import {
   arp,
-  greet,
+  type DataPlanePair,
+  exchangeArp,
   KEY,
   NAME_A,
   NAME_B,
-  type Pair,
   pair,
   udp,
 } from '../../sim/world/two-planes.js';
@@ -19,14 +26,14 @@ test('an oversized packet triggers an ICMP error if DF is set, and is fragmented
     network.underlay.dropsFragments = true;
   });
   const { network, a, b } = here;
-  greet(here);
+  exchangeArp(here);
   network.capture(a, udp(3000, false));
   network.run(5);
   assert.equal(b.tap.frames.length, 3, 'fragmented by the router, as the stack is not trusted');
   network.underlay.dropsFragments = false;
   network.run(5 * 60_000 + 500);
   b.tap.frames.length = 0;
-  greet(here);
+  exchangeArp(here);
   network.capture(a, udp(3000, false));
   network.run(5);
   assert.deepEqual(b.tap.frames, [udp(3000, false)]);
@@ -35,7 +42,7 @@ test('an oversized packet triggers an ICMP error if DF is set, and is fragmented
   network.capture(a, ethernet(0x86dd, ipv6Packet(1400)));
   assert.equal(a.tap.frames[1]?.[54], 2);
   assert.equal(network.drops(a)['too-big-answered'], 2);
-  const broadcast = udp(1415, true, MAC_A, MAC_ALL);
+  const broadcast = udp(1415, true, MAC_A, MAC_BROADCAST);
   b.tap.frames.length = 0;
   network.capture(a, broadcast);
   network.run(5);
@@ -48,7 +55,7 @@ test('an oversized packet triggers an ICMP error if DF is set, and is fragmented
 test('sends no ICMP error for an oversized multicast packet or an oversized ICMP error', () => {
   const here = pair('nacl');
   const { network, a, b } = here;
-  greet(here);
+  exchangeArp(here);
   const toGroup = ethernet(0x86dd, ipv6Packet(1400), MAC_A, 0x3333_0000_0001);
   network.capture(a, toGroup);
   network.run(5);
@@ -68,7 +75,7 @@ test('sends no ICMP error for an oversized multicast packet or an oversized ICMP
 test('MSS clamping applies only to the first fragment of a packet', () => {
   const here = pair('nacl');
   const { network, a, b } = here;
-  greet(here);
+  exchangeArp(here);
   const segmentSizeAfter = (fragmentOffset: number): number => {
     const packet = ipv4Packet({ payloadBytes: 24, df: false, protocol: 6, fragmentOffset });
     // Build a SYN with an MSS of 9,000 bytes.
@@ -84,7 +91,7 @@ test('MSS clamping applies only to the first fragment of a packet', () => {
 });
 
 test('a connection survives 20% packet loss but fails after 60 s without heartbeats', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const a = network.addNode(NAME_A);
   const b = network.addNode(NAME_B);
   setRoutes(network, [[a, b]]);
@@ -109,7 +116,7 @@ test('a connection survives 20% packet loss but fails after 60 s without heartbe
  * Simulates a bulk TCP sender that sends a large DF frame every 20 ms and obeys ICMP Fragmentation
  * Needed errors. Returns the longest gap in delivery, in milliseconds.
  */
-function bulk({ network, a, b }: Pair, forMs: number): number {
+function bulk({ network, a, b }: DataPlanePair, forMs: number): number {
   let size = 1414;
   let silentMs = 0;
   let longestMs = 0;
@@ -129,7 +136,7 @@ function bulk({ network, a, b }: Pair, forMs: number): number {
 test('PMTU discovery detects a decrease with or without ICMP, and a later increase', () => {
   const here = pair('nacl');
   const { network, a, aId } = here;
-  greet(here);
+  exchangeArp(here);
   bulk(here, 5_000);
   network.underlay.systemMtu = 1400;
   network.underlay.realMtu = 1400;
@@ -150,7 +157,7 @@ test('PMTU discovery detects a decrease with or without ICMP, and a later increa
 
 test('sends no PMTU probes on an idle path and one per second on a busy path', () => {
   const here = pair('nacl');
-  greet(here);
+  exchangeArp(here);
   const { network, a } = here;
   const probeCount = () =>
     a.datagrams.sent.filter(({ df, bytes }) => df && bytes.length === 1472).length;
@@ -168,7 +175,7 @@ test('sends no PMTU probes on an idle path and one per second on a busy path', (
 });
 
 test('PMTU timers for idle neighbours are coalesced into one wake-up per second', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const hub = network.addNode(1);
   for (let name = 2; name < 32; name++) {
     network.connect(hub, network.addNode(name), null);
@@ -185,7 +192,7 @@ test('PMTU timers for idle neighbours are coalesced into one wake-up per second'
 
 test('packet loss alone does not permanently lower the path MTU', () => {
   const here = pair('nacl');
-  greet(here);
+  exchangeArp(here);
   here.network.underlay.loss = 0.2;
   bulk(here, 4 * 60_000);
   assert.equal(here.a.attributes.get(here.aId)?.['mtu'], 1414);

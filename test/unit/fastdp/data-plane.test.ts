@@ -2,12 +2,17 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../core/ip.js';
-import { Network, type Node, PORT, setRoutes } from '../../sim/world/data-planes.js';
+import {
+  DataPlaneNetwork,
+  type DataPlaneNode,
+  PORT,
+  setRoutes,
+} from '../../sim/world/data-planes.js';
 import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.js';
 import {
   ALL_CIPHERS,
   arp,
-  greet,
+  exchangeArp,
   KEY,
   NAME_A,
   NAME_B,
@@ -34,7 +39,7 @@ test('forwards frames in both directions and learns their source MACs', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     const { network, a, b } = here;
-    greet(here);
+    exchangeArp(here);
     assert.deepEqual(network.capture(a, udp(100, true)), [0]);
     network.run(5);
     assert.deepEqual(b.tap.frames, [udp(100, true)]);
@@ -52,7 +57,7 @@ test('forwards frames in both directions and learns their source MACs', () => {
 test('does not forward frames between local workloads or spanning tree BPDUs', () => {
   const here = pair('nacl');
   const { network, a, b } = here;
-  greet(here);
+  exchangeArp(here);
   network.capture(a, arp(MAC_C));
   network.run(5);
   b.tap.frames.length = 0;
@@ -107,7 +112,7 @@ test('a broadcast does not loop when the bridges of two hosts are also linked di
 test('rate-limits the flooding of unknown unicast frames', () => {
   const here = pair('none');
   const { network, a, b } = here;
-  greet(here);
+  exchangeArp(here);
   b.tap.frames.length = 0;
   const one = udp(100, true, MAC_A, MAC_C);
   for (let round = 0; round < 12; round++) network.capture(a, ...new Array(1000).fill(one));
@@ -118,11 +123,11 @@ test('rate-limits the flooding of unknown unicast frames', () => {
 });
 
 test('a relay forwards frames and returns an ICMP error when the next hop has a smaller MTU', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name)) as [
-    Node,
-    Node,
-    Node,
+    DataPlaneNode,
+    DataPlaneNode,
+    DataPlaneNode,
   ];
   setRoutes(network, [
     [a, b],
@@ -190,9 +195,9 @@ test('a broadcast reaches every host exactly once in full-mesh, ring and chain t
     ],
   ];
   for (const shape of shapes) {
-    const network = new Network();
+    const network = new DataPlaneNetwork();
     const nodes = [1, 2, 3, 4, 5].map((i) => network.addNode(0x8200_0000_0000 + i));
-    const links = shape.map(([x, y]) => [nodes[x], nodes[y]] as [Node, Node]);
+    const links = shape.map(([x, y]) => [nodes[x], nodes[y]] as [DataPlaneNode, DataPlaneNode]);
     setRoutes(network, links);
     for (const [x, y] of links) network.connect(x, y, null);
     network.run(400);
@@ -208,7 +213,7 @@ test('a broadcast reaches every host exactly once in full-mesh, ring and chain t
 test('never forwards a frame back to the neighbour that sent it', () => {
   const here = pair('none');
   const { network, a, b } = here;
-  greet(here);
+  exchangeArp(here);
   // The routing tables are inconsistent: a routes to c through b, and b routes to c through a.
   const peers = new Set([a.name, b.name, NAME_C]) as never;
   b.plane.setForwarding({
@@ -229,7 +234,7 @@ test('never forwards a frame back to the neighbour that sent it', () => {
 });
 
 test("the accepting side waits to learn the peer's UDP address, and tracks NAT rebinding", () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const a = network.addNode(NAME_A);
   const b = network.addNode(NAME_B);
   setRoutes(network, [[a, b]]);
@@ -253,7 +258,7 @@ test('drops and counts spoofed, replayed and malformed datagrams without disrupt
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
     const { network, a, b } = here;
-    greet(here);
+    exchangeArp(here);
     network.capture(a, udp(100, true));
     const genuine = a.datagrams.sent.at(-1)?.bytes as Uint8Array;
     network.run(5);
@@ -353,7 +358,7 @@ test('a newer connection to the same peer replaces the old one', () => {
 });
 
 test('a connection fails with `no-udp-socket` if there is no socket for its address family', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const a = network.addNode(NAME_A);
   a.datagrams.families = [4];
   a.plane.prepare({

@@ -33,14 +33,14 @@ export class RecordingAead implements AeadFactory {
         sealer.seal(buffer, offset, plaintextBytes);
         note(buffer, offset);
       },
-      sealGroup: (
+      sealBatch: (
         buffer: Uint8Array,
         offset: number,
         count: number,
         stride: number,
         ...lengths: [number, number]
       ) => {
-        sealer.sealGroup(buffer, offset, count, stride, ...lengths);
+        sealer.sealBatch(buffer, offset, count, stride, ...lengths);
         for (let i = 0; i < count; i++) note(buffer, offset + i * stride);
       },
       destroy: () => this.#end(sealer),
@@ -53,7 +53,7 @@ export class RecordingAead implements AeadFactory {
     return {
       open: (buffer: Uint8Array, offset: number, bytes: number) =>
         opener.open(buffer, offset, bytes),
-      openGroup: (...given: Parameters<typeof opener.openGroup>) => opener.openGroup(...given),
+      openBatch: (...given: Parameters<typeof opener.openBatch>) => opener.openBatch(...given),
       destroy: () => this.#end(opener),
     };
   }

@@ -10,37 +10,42 @@ import type { PeerName } from '../../../core/peer-name.js';
 import { DROP_REASON_NAMES } from '../../../fastdp/drop-reason.js';
 import { checksumAdd, foldSum } from '../../../fastdp/packet/checksum.js';
 import { writeRecordHeader, writeU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
-import { Network, type Node, PORT, setRoutes } from '../../sim/world/data-planes.js';
+import {
+  DataPlaneNetwork,
+  type DataPlaneNode,
+  PORT,
+  setRoutes,
+} from '../../sim/world/data-planes.js';
 import {
   ethernet,
   ipv4Packet,
   ipv6Packet,
   MAC_A,
-  MAC_ALL,
   MAC_B,
+  MAC_BROADCAST,
   MAC_C,
-  tagged,
+  vlanTaggedFrame,
 } from '../../sim/world/frames.js';
 import {
   ALL_CIPHERS,
   arp,
-  greet,
+  type DataPlanePair,
+  exchangeArp,
   KEY,
   NAME_A,
   NAME_B,
   NAME_C,
-  type Pair,
   pair,
   udp,
 } from '../../sim/world/two-planes.js';
 import { assertGolden, showBytes } from '../../support/golden.js';
-import { largeFrame } from './io/offload/frames.js';
+import { buildGsoFrame } from './io/offload/frames.js';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;
 
 /** Formats the node's non-zero counters, MAC table and per-link statistics for a transcript. */
-function countersOf(network: Network, node: Node): string {
+function countersOf(network: DataPlaneNetwork, node: DataPlaneNode): string {
   const status = node.plane.status(network.nowMs);
   const { drops, macs, traffic, links, contestedMacs, streams, ...counts } = status;
   const list = [...Object.entries(counts), ...Object.entries(drops)].filter(([, n]) => n > 0);
@@ -55,14 +60,14 @@ function countersOf(network: Network, node: Node): string {
   ].join('\n  ');
 }
 
-const countersOfAll = (network: Network): string[] =>
+const countersOfAll = (network: DataPlaneNetwork): string[] =>
   network.nodes.map((node, i) => `${'abcdefgh'[i]}: ${countersOf(network, node)}`);
 
 for (const cipher of ALL_CIPHERS) {
   test(`matches the golden transcript for connection setup, traffic, a PMTU decrease and a timeout (${cipher})`, () => {
     const here = pair(cipher);
     const { network, a, b, aId } = here;
-    greet(here);
+    exchangeArp(here);
     network.capture(a, udp(60, false), udp(700, true), udp(700, true), udp(1300, true));
     network.capture(b, udp(1500, false, MAC_B, MAC_A), udp(1500, true, MAC_B, MAC_A));
     if (cipher !== 'none') network.renewKeys(aId, 2);
@@ -83,8 +88,11 @@ for (const cipher of ALL_CIPHERS) {
 
 for (const cipher of ['none', 'aes-256-gcm'] as const) {
   test(`matches the golden transcript for a path that is blocked at first and later fails in one direction (${cipher})`, () => {
-    const network = new Network();
-    const [a, b] = [NAME_A, NAME_B].map((name) => network.addNode(name)) as [Node, Node];
+    const network = new DataPlaneNetwork();
+    const [a, b] = [NAME_A, NAME_B].map((name) => network.addNode(name)) as [
+      DataPlaneNode,
+      DataPlaneNode,
+    ];
     setRoutes(network, [[a, b]]);
     network.underlay.loss = 1;
     network.connect(a, b, cipher === 'none' ? null : KEY, cipher);
@@ -118,17 +126,17 @@ const PACKETS: Record<string, (bytes: number) => Uint8Array> = {
   'IPv4 DF, ICMP error': (bytes) =>
     ethernet(0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true, protocol: 1 })),
   'IPv4, one tag': (bytes) =>
-    tagged(1, 0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: false })),
+    vlanTaggedFrame(1, 0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: false })),
   'IPv4 DF, one tag': (bytes) =>
-    tagged(1, 0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true })),
+    vlanTaggedFrame(1, 0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true })),
   'IPv4 DF, two tags': (bytes) =>
-    tagged(2, 0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true })),
+    vlanTaggedFrame(2, 0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true })),
   'IPv4 DF, three tags': (bytes) =>
-    tagged(3, 0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true })),
+    vlanTaggedFrame(3, 0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true })),
   'IPv4 DF to all': (bytes) =>
-    ethernet(0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true }), MAC_A, MAC_ALL),
+    ethernet(0x0800, ipv4Packet({ payloadBytes: bytes - 20, df: true }), MAC_A, MAC_BROADCAST),
   IPv6: (bytes) => ethernet(0x86dd, ipv6Packet(bytes - 40)),
-  'IPv6, one tag': (bytes) => tagged(1, 0x86dd, ipv6Packet(bytes - 40)),
+  'IPv6, one tag': (bytes) => vlanTaggedFrame(1, 0x86dd, ipv6Packet(bytes - 40)),
   'IPv6 that ends before the frame': (bytes) => {
     const packet = ipv6Packet(bytes - 40);
     packet.set([0, 50], 4);
@@ -202,7 +210,7 @@ const HEADER_EDGE_CASES: Record<string, readonly [at: number, value: number][]> 
  * Sends one frame and formats the outcome: the drop reason, the frames delivered to the peer, and
  * any ICMP error returned.
  */
-function outcome({ network, a, b }: Pair, frame: Uint8Array): string {
+function outcome({ network, a, b }: DataPlanePair, frame: Uint8Array): string {
   a.tap.frames.length = 0;
   b.tap.frames.length = 0;
   const [reason] = network.capture(a, frame.slice());
@@ -220,7 +228,7 @@ for (const dropsFragments of [false, true]) {
     const here = pair('none', (network) => {
       network.underlay.dropsFragments = dropsFragments;
     });
-    greet(here);
+    exchangeArp(here);
     const lines: string[] = [];
     for (const [name, packet] of Object.entries(PACKETS)) {
       for (const bytes of [100, 1280, 1434, 1438, 1439, 3000]) {
@@ -251,9 +259,9 @@ for (const dropsFragments of [false, true]) {
 }
 
 test('matches the golden transcript for valid, misaddressed and truncated received datagrams', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name)) as [
-    ...[Node, Node, Node],
+    ...[DataPlaneNode, DataPlaneNode, DataPlaneNode],
   ];
   setRoutes(network, [
     [a, b],
@@ -315,7 +323,7 @@ test('matches the golden transcript for valid, misaddressed and truncated receiv
 test('the flow cache never applies a cached decision to a frame with different headers', () => {
   const lines: string[] = [];
   const here = pair('none');
-  greet(here);
+  exchangeArp(here);
   const { network, a, b } = here;
   // A third host receives flooded frames, which makes flooding visible in the transcript.
   const c = network.addNode(NAME_C);
@@ -378,15 +386,19 @@ test('the flow cache never applies a cached decision to a frame with different h
 const stepOf = (line: string): string => line.slice(line.indexOf(' ') + 1);
 
 test('matches the golden transcript for MAC learning, moves, flapping and ageing', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const nodes = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name));
-  const [a, b, c] = nodes as [Node, Node, Node];
+  const [a, b, c] = nodes as [DataPlaneNode, DataPlaneNode, DataPlaneNode];
   const links = [[a, b] as const, [b, c] as const, [a, c] as const];
   setRoutes(network, links);
   for (const [x, y] of links) network.connect(x, y, x === a ? KEY : null);
   network.run(SECOND);
   const lines: string[] = [];
-  const recordStep = (what: string, node: Node, ...frames: readonly Uint8Array[]): void => {
+  const recordStep = (
+    what: string,
+    node: DataPlaneNode,
+    ...frames: readonly Uint8Array[]
+  ): void => {
     network.journal.length = 0;
     const reasons = network.capture(node, ...frames).map((reason) => DROP_REASON_NAMES[reason]);
     network.run(10);
@@ -454,7 +466,7 @@ test('clamps the MSS in a TCP handshake to the path MTU and leaves other segment
   const lines: string[] = [];
   for (const cipher of ['none', 'aes-256-gcm'] as const) {
     const here = pair(cipher);
-    greet(here);
+    exchangeArp(here);
     const send = (
       what: string,
       version: 4 | 6,
@@ -480,7 +492,7 @@ test('clamps the MSS in a TCP handshake to the path MTU and leaves other segment
         );
         writeU16(packet, headerBytes + 16, foldSum(addresses));
       }
-      const frame = tagged(tags, version === 4 ? 0x0800 : 0x86dd, packet);
+      const frame = vlanTaggedFrame(tags, version === 4 ? 0x0800 : 0x86dd, packet);
       lines.push(`${cipher}, IPv${version}, ${tags} tags, ${what}: ${outcome(here, frame)}`);
     };
     for (const version of [4, 6] as const) {
@@ -498,7 +510,7 @@ test('clamps the MSS in a TCP handshake to the path MTU and leaves other segment
 for (const cipher of ALL_CIPHERS) {
   test(`TCP GSO frames are segmented, sealed and opened in batches (${cipher})`, () => {
     const here = pair(cipher);
-    greet(here);
+    exchangeArp(here);
     const { network, a, b, aId } = here;
     network.journal.length = 0;
     let epoch = 1;
@@ -514,7 +526,7 @@ for (const cipher of ALL_CIPHERS) {
       ] as const) {
         const payload = Uint8Array.from({ length: bytes }, (_, i) => (i * 31) >>> 3);
         const shape = { ipv6, payload, segmentBytes, flags: 0x99 };
-        const work = a.plane.handleLargeFrame(largeFrame(shape), network.nowMs);
+        const work = a.plane.handleGsoFrame(buildGsoFrame(shape), network.nowMs);
         network.journal.push(`${bytes} in ${segmentBytes}, IPv${ipv6 ? 6 : 4}: ${work}`);
         network.capture(a);
         if (cipher !== 'none') network.renewKeys(aId, ++epoch);

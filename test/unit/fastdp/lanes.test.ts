@@ -8,9 +8,9 @@ import { toHex } from '../../../core/bytes.js';
 import type { AeadFactory } from '../../../core/crypto/datagram-ciphers.js';
 import { MAX_LANES } from '../../../core/limits.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { type HeardMac, LaneMacs } from '../../../fastdp/lane-macs.js';
+import { LaneMacs, type ObservedMac } from '../../../fastdp/lane-macs.js';
 import { MacTable } from '../../../fastdp/mac-table.js';
-import { aead, Network, setRoutes } from '../../sim/world/data-planes.js';
+import { aead, DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
 import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.js';
 import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
 
@@ -28,7 +28,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
     };
     for (let lane = 0; lane <= MAX_LANES; lane++) {
       // Only the lane number varies. Peer names, connection UID and session keys are identical.
-      const network = new Network();
+      const network = new DataPlaneNetwork();
       const a = network.addNode(A, { lane }, { aead: watched, aegis: watched });
       const b = network.addNode(B, { lane }, { aead: watched, aegis: watched });
       const relayed = network.addNode(C);
@@ -55,7 +55,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const) {
 
 test('a lane rejects NaCl and unencrypted connections', () => {
   for (const key of [KEY, null]) {
-    const network = new Network();
+    const network = new DataPlaneNetwork();
     const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
     const [connId] = network.connect(a, b, key);
     network.run(400);
@@ -65,7 +65,7 @@ test('a lane rejects NaCl and unencrypted connections', () => {
 });
 
 test('a lane accepts only unicast frames from its neighbour to the local host', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const [a, b, c] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 }), C];
   const peers = new Set([A, B, c]);
   const unicast = new Map([B, c].map((peer) => [peer, B]));
@@ -73,7 +73,7 @@ test('a lane accepts only unicast frames from its neighbour to the local host', 
   b.plane.setForwarding({ peers, unicast: new Map([[A, A]]), broadcast: new Map() });
   network.connect(a, b, KEY, 'aes-256-gcm');
   network.run(400);
-  a.plane.hear({ mac: MAC_C, peer: c, isNews: true }, network.nowMs);
+  a.plane.learnFromLane({ mac: MAC_C, peer: c, isMove: true }, network.nowMs);
   const unicastToB = udp(100, true);
   network.capture(a, arp(MAC_A), udp(100, true, MAC_A, MAC_C), unicastToB);
   network.run(5);
@@ -82,7 +82,7 @@ test('a lane accepts only unicast frames from its neighbour to the local host', 
 });
 
 test('a blocked lane probes twice a minute and recovers when its port opens', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const [a, b] = [network.addNode(A, { lane: 1 }), network.addNode(B, { lane: 1 })];
   network.underlay.loss = 1;
   const [connId] = network.connect(a, b, KEY, 'aes-256-gcm');
@@ -97,7 +97,7 @@ test('a blocked lane probes twice a minute and recovers when its port opens', ()
 
 function laneMacs() {
   const table = new MacTable({ localPeer: A });
-  const heard: HeardMac[] = [];
+  const heard: ObservedMac[] = [];
   return { table, heard, macs: new LaneMacs(A, table, (each) => heard.push(each)) };
 }
 
@@ -110,12 +110,12 @@ test('a lane sees MAC table updates immediately and reports active MACs once a m
     macs.learnRemote(MAC_B, B, nowMs);
   }
   const both = [
-    { mac: MAC_A, peer: A, isNews: false },
-    { mac: MAC_B, peer: B, isNews: false },
+    { mac: MAC_A, peer: A, isMove: false },
+    { mac: MAC_B, peer: B, isMove: false },
   ];
   assert.deepEqual(heard.splice(0), [...both, ...both]);
   for (const nowMs of [61_000, 61_001]) macs.learnRemote(MAC_B, C, nowMs);
-  assert.deepEqual(heard, [{ mac: MAC_B, peer: C, isNews: true }]);
+  assert.deepEqual(heard, [{ mac: MAC_B, peer: C, isMove: true }]);
   assert.equal(macs.lookup(MAC_B), B);
   table.learnRemote(MAC_B, C, 61_002);
   assert.equal(macs.lookup(MAC_B), C);
@@ -128,11 +128,11 @@ test('a flood of spoofed MACs causes at most 1,024 reports from a lane', () => {
 });
 
 test('lane reports refresh a MAC table entry, but change its peer only when flagged as a move', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const { plane } = network.addNode(A);
   plane.setForwarding({ peers: new Set([A, B, C]), unicast: new Map(), broadcast: new Map() });
-  const hear = (peer: PeerName, isNews: boolean): readonly PeerName[] => {
-    plane.hear({ mac: MAC_B, peer, isNews }, network.nowMs);
+  const hear = (peer: PeerName, isMove: boolean): readonly PeerName[] => {
+    plane.learnFromLane({ mac: MAC_B, peer, isMove: isNews }, network.nowMs);
     return plane.status(network.nowMs).macs.map((entry) => entry.peer);
   };
   assert.deepEqual(hear(B, true), [B]);

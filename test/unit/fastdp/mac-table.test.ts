@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import type { PeerName } from '../../../core/peer-name.js';
 import { MacTable, TAKEOVER_GUARD_MS } from '../../../fastdp/mac-table.js';
-import { MAC_A, MAC_ALL, MAC_B } from '../../sim/world/frames.js';
+import { MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.js';
 
 const LOCAL = 1 as PeerName;
 const P = 2 as PeerName;
@@ -14,12 +14,12 @@ test('learns unicast MACs but not broadcast, multicast or all-zero addresses', (
   const table = new MacTable({ localPeer: LOCAL });
   assert.ok(table.learnLocal(MAC_A, 0));
   table.learnRemote(MAC_B, P, 0);
-  table.learnRemote(MAC_ALL, P, 0);
+  table.learnRemote(MAC_BROADCAST, P, 0);
   table.learnRemote(0x0100_5e00_0001, P, 0);
   assert.ok(table.learnLocal(0, 0));
   assert.equal(table.lookup(MAC_A), LOCAL);
   assert.equal(table.lookup(MAC_B), P);
-  assert.equal(table.lookup(MAC_ALL), -1);
+  assert.equal(table.lookup(MAC_BROADCAST), -1);
   assert.equal(table.size, 2);
 });
 

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
-import { Counters } from '../../../fastdp/counters.js';
+import { DataPlaneCounters } from '../../../fastdp/counters.js';
 import { DropReason } from '../../../fastdp/drop-reason.js';
-import { Pairs } from '../../../fastdp/relayed-pairs.js';
+import { RelayedPeers } from '../../../fastdp/relayed-pairs.js';
 import { aead } from '../../sim/world/data-planes.js';
 import { RecordingAead } from './fake-aead.js';
 
@@ -15,9 +15,9 @@ const peer = (index: number): PeerName => (100 + index) as PeerName;
 function make() {
   const recording = new RecordingAead(aead);
   const wanted: PeerName[] = [];
-  const counters = new Counters();
+  const counters = new DataPlaneCounters();
   const onWanted = (name: PeerName): void => void wanted.push(name);
-  const pairs = new Pairs({ localPeer: LOCAL }, { aead: recording, counters, onWanted });
+  const pairs = new RelayedPeers({ localPeer: LOCAL }, { aead: recording, counters, onWanted });
   return { pairs, recording, wanted, counters };
 }
 

@@ -8,24 +8,24 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { concatBytes, utf8 } from '../../../core/bytes.js';
-import { PAIR_KEY_MS } from '../../../fastdp/keys/pair-keys.js';
-import { Network, type Node, setRoutes } from '../../sim/world/data-planes.js';
+import { PAIR_REKEY_INTERVAL_MS } from '../../../fastdp/keys/pair-keys.js';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, ipv6Packet, MAC_A, MAC_B } from '../../sim/world/frames.js';
 import { arp, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
-import { ipFrame, largeFrame } from './io/offload/frames.js';
+import { buildGsoFrame, buildIpFrame } from './io/offload/frames.js';
 
 const MARKER = 'a marker that both workloads send';
 const MINUTE = 60_000;
 const SEALED_TYPE = 0x88b5;
 
 interface Chain {
-  readonly network: Network;
-  readonly a: Node;
-  readonly relay: Node;
-  readonly b: Node;
-  readonly c: Node;
+  readonly network: DataPlaneNetwork;
+  readonly a: DataPlaneNode;
+  readonly relay: DataPlaneNode;
+  readonly b: DataPlaneNode;
+  readonly c: DataPlaneNode;
   /** Number of key requests made by each node. */
-  readonly keyRequests: Map<Node, number>;
+  readonly keyRequests: Map<DataPlaneNode, number>;
 }
 
 interface ChainOptions {
@@ -39,9 +39,14 @@ interface ChainOptions {
 
 /** Builds the chain of hosts. Both ends have learnt both MAC addresses but have no pair key yet. */
 function chain({ farMtu = 1500, seals = true, agrees = true }: ChainOptions = {}): Chain {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const names = [NAME_A, NAME_B, NAME_C, NAME_C + 1];
-  const [a, b, relay, c] = names.map((name) => network.addNode(name)) as [Node, Node, Node, Node];
+  const [a, b, relay, c] = names.map((name) => network.addNode(name)) as [
+    DataPlaneNode,
+    DataPlaneNode,
+    DataPlaneNode,
+    DataPlaneNode,
+  ];
   setRoutes(
     network,
     [
@@ -51,12 +56,12 @@ function chain({ farMtu = 1500, seals = true, agrees = true }: ChainOptions = {}
     ],
     seals ? network.nodes : [],
   );
-  const keyRequests = new Map<Node, number>();
+  const keyRequests = new Map<DataPlaneNode, number>();
   let epoch = 254;
   let agreedMs = 0;
   network.onPairWanted = (node, peer) => {
     keyRequests.set(node, (keyRequests.get(node) ?? 0) + 1);
-    const other = network.nodes.find(({ name }) => name === peer) as Node;
+    const other = network.nodes.find(({ name }) => name === peer) as DataPlaneNode;
     // If both ends request a key at the same time, a single exchange serves both.
     if (!agrees || network.nowMs - agreedMs < 5) return;
     agreedMs = network.nowMs;
@@ -85,11 +90,11 @@ function marked(source = MAC_A, destination = MAC_B): Uint8Array {
   return frame;
 }
 
-const sentBy = (...nodes: readonly Node[]): Buffer =>
+const sentBy = (...nodes: readonly DataPlaneNode[]): Buffer =>
   Buffer.from(concatBytes(...nodes.flatMap((node) => node.datagrams.sent.map((d) => d.bytes))));
 
 /** Returns the end-to-end encrypted frames that a node has sent, without their record headers. */
-const sealedBy = (node: Node): Uint8Array[] =>
+const sealedBy = (node: DataPlaneNode): Uint8Array[] =>
   node.datagrams.sent
     .map(({ bytes }) => bytes.subarray(20))
     .filter((frame) => ((frame[12] ?? 0) << 8) + (frame[13] ?? 0) === SEALED_TYPE);
@@ -165,7 +170,7 @@ test('the peer with the lower name rotates the pair key every three minutes with
 test('a pair key is wiped after five idle minutes', () => {
   const { network, a, keyRequests } = chain();
   network.capture(a, marked());
-  network.run(PAIR_KEY_MS - MINUTE);
+  network.run(PAIR_REKEY_INTERVAL_MS - MINUTE);
   network.capture(a, marked());
   assert.equal(keyRequests.get(a), 1);
   network.run(5 * MINUTE + 30_000);
@@ -252,7 +257,7 @@ test('the sender handles oversized relayed packets with ICMP errors, fragmentati
   network.run(10);
   const payload = b.tap.frames.reduce((sum, frame) => sum + frame.length - 34, 0);
   assert.equal(payload, 3_000);
-  const syn = ipFrame({ payload: new Uint8Array(0), flags: 2, optionBytes: 4 }).bytes;
+  const syn = buildIpFrame({ payload: new Uint8Array(0), flags: 2, optionBytes: 4 }).bytes;
   syn.set([2, 4, 0x05, 0xb4], 54);
   b.tap.frames.length = 0;
   network.capture(a, syn);
@@ -264,7 +269,7 @@ test('the sender handles oversized relayed packets with ICMP errors, fragmentati
 test('a relayed GSO frame falls back to software segmentation so that each segment is encrypted', () => {
   const { network, a } = chain();
   const shape = { ipv6: false, payload: new Uint8Array(20_000), segmentBytes: 1200 };
-  assert.equal(a.plane.handleLargeFrame(largeFrame(shape), network.nowMs), 0);
+  assert.equal(a.plane.handleGsoFrame(buildGsoFrame(shape), network.nowMs), 0);
 });
 
 test('the sender learns a smaller downstream MTU from the relay', () => {

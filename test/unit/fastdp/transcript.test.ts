@@ -11,7 +11,7 @@ import { SocketAddress } from '../../../core/socket-address.js';
 import { DataPlane } from '../../../fastdp/data-plane.js';
 import { aead, FakeDatagrams, FakeTap, plainSecretbox } from '../../sim/world/data-planes.js';
 import { loadVectors } from '../../support/vectors.js';
-import { frameOf, nameFromHex, type VectorFrame } from './bytes.js';
+import { nameFromHex, type VectorFrame, vectorFrameBytes } from './bytes.js';
 
 interface Datagram {
   readonly at_ms: number;
@@ -59,7 +59,9 @@ function run(transcript: Transcript, here: 'outbound' | 'inbound') {
   const from = SocketAddress.of({ ip: parseIp(ADDRESSES[there]), port: 6783 });
   for (const datagram of transcript.udp.filter(({ sender }) => sender === there)) {
     expected.push(
-      ...datagram.frames.filter(({ kind }) => kind === 'ethernet').map((frame) => frameOf(frame)),
+      ...datagram.frames
+        .filter(({ kind }) => kind === 'ethernet')
+        .map((frame) => vectorFrameBytes(frame)),
     );
     // Large probes are recorded only as a hash. They can be skipped without affecting the replay.
     if (datagram.hex === undefined) continue;

@@ -8,24 +8,24 @@ import { test } from 'node:test';
 import { fromHex, toHex } from '../../../core/bytes.js';
 import { formatMac, type Mac } from '../../../core/mac.js';
 import { UNKNOWN_PEER } from '../../../core/peer-name.js';
-import { Counters } from '../../../fastdp/counters.js';
+import { DataPlaneCounters } from '../../../fastdp/counters.js';
 import { DropReason } from '../../../fastdp/drop-reason.js';
 import { openDatagram } from '../../../fastdp/inbound/open.js';
 import { Link } from '../../../fastdp/link/link.js';
 import { fragmentFrame } from '../../../fastdp/outbound/fragment.js';
-import { Sealer } from '../../../fastdp/outbound/seal.js';
+import { DatagramSealer } from '../../../fastdp/outbound/seal.js';
 import { splitRecords } from '../../../fastdp/packet/datagram-layout.js';
 import { Frame, type FrameBytes, FrameKind, parseFrame } from '../../../fastdp/packet/frame.js';
-import { buildTooBig, MAX_TOO_BIG_FRAME_BYTES } from '../../../fastdp/packet/icmp.js';
+import { buildIcmpTooBig, MAX_TOO_BIG_FRAME_BYTES } from '../../../fastdp/packet/icmp.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../sim/world/data-planes.js';
 import { loadVectors } from '../../support/vectors.js';
 import {
-  datagramOf,
-  frameOf,
   fromBase64,
+  makeReceivedDatagram,
   nameFromHex,
   sleeveVectors,
   type VectorFrame,
+  vectorFrameBytes,
 } from './bytes.js';
 
 interface Shape {
@@ -38,7 +38,7 @@ interface Shape {
 }
 
 function linkFor(senderIsOutbound: boolean, key: string | null, atSender: boolean): Link {
-  const counters = new Counters();
+  const counters = new DataPlaneCounters();
   const outbound = senderIsOutbound === atSender;
   const link = new Link(
     {
@@ -61,14 +61,14 @@ function linkFor(senderIsOutbound: boolean, key: string | null, atSender: boolea
 /** Packs and seals the frames into a single datagram. */
 function build(shape: Shape): Uint8Array {
   const datagrams = new FakeDatagrams();
-  const counters = new Counters();
-  const modules = { datagrams, secretbox: plainSecretbox, counters };
-  const sealer = new Sealer({ localPeer: nameFromHex(shape.sender) }, modules);
+  const counters = new DataPlaneCounters();
+  const deps = { datagrams, secretbox: plainSecretbox, counters };
+  const sealer = new DatagramSealer({ localPeer: nameFromHex(shape.sender) }, deps);
   const link = linkFor(shape.senderIsOutbound, shape.key, true);
   link.nextDf = shape.sequence;
   link.nextNonDf = shape.sequence;
   for (const vector of shape.frames) {
-    const frame = frameOf(vector);
+    const frame = vectorFrameBytes(vector);
     const source = nameFromHex(vector.src_name);
     const destination = nameFromHex(vector.dst_name);
     const reason = sealer.append({ link, source, destination }, shape.df, {
@@ -89,7 +89,11 @@ function open(shape: Shape, datagram: Uint8Array): Uint8Array[] {
   const link = linkFor(shape.senderIsOutbound, shape.key, false);
   const buffer = new Uint8Array(datagram.length + 11);
   buffer.set(datagram, 11);
-  const reason = openDatagram(link, datagramOf(buffer, 11, datagram.length), plainSecretbox);
+  const reason = openDatagram(
+    link,
+    makeReceivedDatagram(buffer, 11, datagram.length),
+    plainSecretbox,
+  );
   assert.equal(reason, DropReason.none);
   const frames: Uint8Array[] = [];
   const at = 11 + link.overheadBytes;
@@ -99,7 +103,7 @@ function open(shape: Shape, datagram: Uint8Array): Uint8Array[] {
   assert.equal(split, DropReason.none);
   if (shape.key !== null) {
     const again = datagram.slice();
-    const second = openDatagram(link, datagramOf(again), plainSecretbox);
+    const second = openDatagram(link, makeReceivedDatagram(again), plainSecretbox);
     assert.equal(second, DropReason.replayed);
   }
   return frames;
@@ -127,7 +131,7 @@ test('encodes and decodes every test vector packet exactly as Weave Net 2 does',
     assert.equal(built.length, packet.packet_length, packet.name);
     assert.equal(sha256(built), packet.packet_sha256, packet.name);
     if (packet.packet_hex !== undefined) assert.equal(toHex(built), packet.packet_hex);
-    assert.deepEqual(open(shape, built), shape.frames.map(frameOf), packet.name);
+    assert.deepEqual(open(shape, built), shape.frames.map(vectorFrameBytes), packet.name);
   }
 });
 
@@ -158,7 +162,7 @@ test("the NaCl nonce distinguishes the DF class and the sender's direction", () 
       df: vector.sequence_field_hex.startsWith('8'),
       sequence: Number.parseInt(vector.sequence_field_hex.slice(1), 16),
     });
-    const reason = openDatagram(receiver, datagramOf(datagram), plainSecretbox);
+    const reason = openDatagram(receiver, makeReceivedDatagram(datagram), plainSecretbox);
     const expected = vector.accepted
       ? DropReason.none
       : vector.decryption_failed
@@ -199,7 +203,7 @@ test('decodes and re-encodes every datagram of the recorded Weave Net 2 sessions
       const built = build(shape);
       if (datagram.hex === undefined) assert.equal(sha256(built), datagram.sha256);
       else assert.equal(toHex(built), datagram.hex);
-      assert.deepEqual(open(shape, built), datagram.frames.map(frameOf));
+      assert.deepEqual(open(shape, built), datagram.frames.map(vectorFrameBytes));
     }
   }
 });
@@ -231,7 +235,11 @@ test('fragments oversized packets and builds ICMP errors exactly as Weave Net 2 
   }
   for (const vector of sleeveVectors.icmp_frag_needed) {
     const out = new Uint8Array(MAX_TOO_BIG_FRAME_BYTES);
-    const bytes = buildTooBig(out, parse(fromBase64(vector.offending_frame_base64)), vector.mtu);
+    const bytes = buildIcmpTooBig(
+      out,
+      parse(fromBase64(vector.offending_frame_base64)),
+      vector.mtu,
+    );
     assert.equal(toHex(out.subarray(0, bytes)), vector.icmp_frame_hex, vector.name);
   }
 });

@@ -7,29 +7,33 @@ import { formatPeerName, type PeerName, parsePeerName } from '../../../core/peer
 import { Allocator } from '../../../ipam/allocator.js';
 import type { IpamAction, IpamSnapshot, KnownPeer } from '../../../ipam/interfaces.js';
 import {
-  decodeState,
+  decodeIpamState,
   decodeUnicast,
-  encodeState,
+  encodeIpamState,
   encodeUnicast,
 } from '../../../ipam/peers/codec.js';
-import { ORIGINAL_TUNING } from '../../../ipam/tuning.js';
-import { WorkloadBook } from '../../../workloads/registry/workload-book.js';
+import { LEGACY_TUNING } from '../../../ipam/tuning.js';
+import { WorkloadRegistry } from '../../../workloads/registry/workload-registry.js';
 import { SeededRandom } from '../../sim/world/seeded-random.js';
-import { type RangeText, type RingText, rangeFrom } from './ring/ring-vectors.js';
-import { type StateText, stateFrom, stateText } from './state-text.js';
+import { type RangeVector, type RingVector, rangeFromVector } from './ring/ring-vectors.js';
+import {
+  type GossipStateVector,
+  gossipStateFromVector,
+  gossipStateToVector,
+} from './state-text.js';
 
-export interface SentText {
+export interface RecordedMessage {
   readonly id: number;
   readonly to: string;
   readonly type?: string;
-  readonly range?: RangeText;
-  readonly state?: StateText;
+  readonly range?: RangeVector;
+  readonly state?: GossipStateVector;
 }
 
-export interface StepText {
+export interface RecordedStep {
   readonly event: string;
   readonly peer: string;
-  readonly sent?: readonly SentText[];
+  readonly sent?: readonly RecordedMessage[];
   readonly completed?: readonly {
     readonly op: string;
     readonly address?: string;
@@ -37,8 +41,8 @@ export interface StepText {
   }[];
   readonly after?: {
     readonly owned: Readonly<Record<string, { cidrs: string[]; is_container: boolean }>>;
-    readonly ring?: RingText;
-    readonly space_owned_ranges: readonly RangeText[];
+    readonly ring?: RingVector;
+    readonly space_owned_ranges: readonly RangeVector[];
     readonly num_free: number;
     readonly pending_allocates: number;
     readonly pending_claims: number;
@@ -47,9 +51,9 @@ export interface StepText {
   readonly [key: string]: unknown;
 }
 
-export interface ScenarioText {
+export interface RecordedScenario {
   readonly name: string;
-  readonly steps: readonly StepText[];
+  readonly steps: readonly RecordedStep[];
 }
 
 interface Host {
@@ -58,7 +62,7 @@ interface Host {
    * Decides when a workload's addresses are released. In Weave Net 2 the allocator does this
    * itself.
    */
-  readonly book: WorkloadBook;
+  readonly book: WorkloadRegistry;
   readonly dead: Set<string>;
   /** Descriptions of pending requests, as written in the recording, keyed by request ID. */
   readonly ops: Map<number, string>;
@@ -67,20 +71,20 @@ interface Host {
 
 function applyRegistryActions({ allocator, book }: Host, nowMs: number): void {
   for (let action = book.pollAction(); action !== null; action = book.pollAction()) {
-    if (action.type === 'ended') allocator.cancelOf(action.id, nowMs);
+    if (action.type === 'ended') allocator.cancelRequestsFor(action.id, nowMs);
     if (action.type === 'release-addresses') allocator.workloadGone(action.id, nowMs);
   }
 }
 
-export class Replay {
+export class AllocatorReplay {
   readonly #hosts = new Map<string, Host>();
   readonly #stored = new Map<string, IpamSnapshot>();
-  readonly #messages = new Map<number, SentText>();
+  readonly #messages = new Map<number, RecordedMessage>();
   #unreachable: readonly string[] = [];
   #nowMs = 1000;
 
   /** Runs one recorded step and returns the differences from the recording. */
-  step(step: StepText): string[] {
+  step(step: RecordedStep): string[] {
     const text = (key: string): string => step[key] as string;
     for (const message of step.sent ?? []) this.#messages.set(message.id, message);
     if (step.event === 'network') {
@@ -97,7 +101,7 @@ export class Replay {
     return this.#compare(host, step, failure);
   }
 
-  #start(step: StepText): void {
+  #start(step: RecordedStep): void {
     const options = step['options'] as {
       nickname: string;
       observer: boolean;
@@ -109,7 +113,7 @@ export class Replay {
     const localPeer = parsePeerName(step.peer);
     const peers = 2 * options.quorum - 1;
     const dead = new Set<string>();
-    const book = new WorkloadBook([], {
+    const book = new WorkloadRegistry([], {
       containerState: () => null,
       engineOf: () => null,
       namespaceExists: (id) => !dead.has(id),
@@ -136,12 +140,12 @@ export class Replay {
           isReachable: (peer) => this.#isReachable(peer),
           targetCount: () => 0,
           isCloned: () => false,
-          isExcused: () => false,
-          admitsOriginals: () => true,
+          isAbsenceExpected: () => false,
+          admitsLegacyPeers: () => true,
         },
         hasEnded: (ident) => book.isResting(ident),
       },
-      ORIGINAL_TUNING,
+      LEGACY_TUNING,
     );
     this.#hosts.set(step.peer, { allocator, book, dead, ops: new Map(), unreachable: false });
     const restores = step['data'] !== 'empty';
@@ -163,7 +167,7 @@ export class Replay {
     return this.#hosts.has(name) && !this.#unreachable.includes(name);
   }
 
-  #run(host: Host, step: StepText, text: (key: string) => string): string | undefined {
+  #run(host: Host, step: RecordedStep, text: (key: string) => string): string | undefined {
     const { allocator, ops } = host;
     const ident = text('ident');
     const now = this.#nowMs;
@@ -210,8 +214,8 @@ export class Replay {
       case 'receive':
         return this.#receive(allocator, step);
       case 'receive_periodic': {
-        const state = stateFrom(step['state'] as StateText);
-        return errorOf(() => allocator.onGossip(encodeState(state), from(step), now));
+        const state = gossipStateFromVector(step['state'] as GossipStateVector);
+        return errorOf(() => allocator.onGossip(encodeIpamState(state), from(step), now));
       }
       case 'container_died':
       case 'container_started':
@@ -246,25 +250,25 @@ export class Replay {
     }
   }
 
-  #receive(allocator: Allocator, step: StepText): string | undefined {
-    const message = this.#messages.get(step['message'] as number) as SentText;
+  #receive(allocator: Allocator, step: RecordedStep): string | undefined {
+    const message = this.#messages.get(step['message'] as number) as RecordedMessage;
     const { state, range } = message;
     const source = from(step);
     if (message.to === '*') {
-      const payload = encodeState(stateFrom(state as StateText));
+      const payload = encodeIpamState(gossipStateFromVector(state as GossipStateVector));
       return errorOf(() => allocator.onGossipBroadcast(payload, source, this.#nowMs));
     }
     const payload =
       state !== undefined
-        ? encodeUnicast({ type: 'ring-update', state: stateFrom(state) })
+        ? encodeUnicast({ type: 'ring-update', state: gossipStateFromVector(state) })
         : encodeUnicast({
             type: message.type === 'space_request' ? 'space-request' : 'denied',
-            range: rangeFrom(range as RangeText),
+            range: rangeFromVector(range as RangeVector),
           });
     return errorOf(() => allocator.onGossipUnicast(payload, source, this.#nowMs));
   }
 
-  #compare(host: Host, step: StepText, failure: string | undefined): string[] {
+  #compare(host: Host, step: RecordedStep, failure: string | undefined): string[] {
     const { sent: all, completed, snapshot } = drain(host);
     // Ignore the state messages that are sent to detect v3 peers. Legacy peers treat them as ring
     // updates.
@@ -318,7 +322,7 @@ export class Replay {
 const text = (value: unknown, fallback: string): string =>
   typeof value === 'string' && value.includes(':') ? value : fallback;
 
-const from = (step: StepText): PeerName => parsePeerName(step['from'] as string);
+const from = (step: RecordedStep): PeerName => parsePeerName(step['from'] as string);
 
 function errorOf(run: () => unknown): string | undefined {
   try {
@@ -333,7 +337,7 @@ const showResult = (op: string, result: string | undefined): string =>
   result === undefined ? op : `${op}: ${result}`;
 
 /** Formats gossip state for comparison, omitting timestamps and normalising the order of values. */
-function showState(state: StateText): string {
+function showState(state: GossipStateVector): string {
   const paxos = state.paxos?.map((entry) => ({
     ...entry,
     accepted_val: {
@@ -359,9 +363,9 @@ function sortKeys(value: unknown): unknown {
   );
 }
 
-function showSent({ to, type, range, state }: SentText): string {
+function showSent({ to, type, range, state }: RecordedMessage): string {
   if (range !== undefined) return `${to} ${type} ${range.join(' ')}`;
-  return `${to} state ${showState(state as StateText)}`;
+  return `${to} state ${showState(state as GossipStateVector)}`;
 }
 
 function drain(host: Host): {
@@ -383,7 +387,9 @@ function drain(host: Host): {
         break;
       case 'broadcast': {
         const [payload] = action.data.encode();
-        sent.push(`* state ${showState(stateText(decodeState(payload as Uint8Array)))}`);
+        sent.push(
+          `* state ${showState(gossipStateToVector(decodeIpamState(payload as Uint8Array)))}`,
+        );
         break;
       }
       case 'unicast':
@@ -404,7 +410,8 @@ function drain(host: Host): {
 function showUnicast(to: string, payload: Uint8Array): string {
   const message = decodeUnicast(payload);
   if (message === null) return `${to} nothing`;
-  if (message.type === 'ring-update') return `${to} state ${showState(stateText(message.state))}`;
+  if (message.type === 'ring-update')
+    return `${to} state ${showState(gossipStateToVector(message.state))}`;
   if (message.type === 'handshake') return `${to} handshake`;
   const type = message.type === 'denied' ? 'space_request_denied' : 'space_request';
   const { start, end } = message.range;

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { loadVectors } from '../../support/vectors.js';
-import { Replay, type ScenarioText } from './allocator-replay.js';
+import { AllocatorReplay, type RecordedScenario } from './allocator-replay.js';
 
-const { scenarios } = loadVectors<{ scenarios: ScenarioText[] }>('ipam/allocator.json');
+const { scenarios } = loadVectors<{ scenarios: RecordedScenario[] }>('ipam/allocator.json');
 
 interface Deviation {
   readonly step: number;
@@ -62,7 +62,7 @@ const DEVIATIONS: Readonly<Record<string, readonly Deviation[]>> = {
 
 for (const { name, steps } of scenarios) {
   test(`the allocator replays the Weave Net 2 scenario "${name}"`, () => {
-    const replay = new Replay();
+    const replay = new AllocatorReplay();
     const deviations = DEVIATIONS[name] ?? [];
     for (const [i, step] of steps.entries()) {
       const wrong = replay.step(step);

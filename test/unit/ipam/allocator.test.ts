@@ -8,9 +8,9 @@ import { type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
 import type { Mac } from '../../../core/mac.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { encodeUnicast } from '../../../ipam/peers/codec.js';
-import { MAX_STRANGERS } from '../../../ipam/space/stranger-addresses.js';
+import { MAX_UNMANAGED_ADDRESSES } from '../../../ipam/space/unmanaged-addresses.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
-import { adviceOf } from '../../support/ipam-advice.js';
+import { ipamCheckLines } from '../../support/ipam-advice.js';
 
 const SECOND = 1000;
 
@@ -213,7 +213,7 @@ test('an optimistic claim that the range owner later denies is reported as a dup
   const { allocator } = rig.get(1);
   assert.equal(allocator.gauges().duplicates, 1);
   assert.match(
-    adviceOf(allocator, rig.nowMs).join(),
+    ipamCheckLines(allocator, rig.nowMs).join(),
     /10\.0\.0\.128 is in use twice: here by c1, and at .*host2.* by d1/,
   );
   rig.free(2, 'd1', '10.0.0.128');
@@ -236,7 +236,7 @@ test('a lost Paxos proposal is retransmitted within one second', () => {
 test('a peer that only asks whether a ring exists is not counted as a voter', () => {
   const rig = new IpamRig([1], { init: { mode: 'consensus', peers: 1 } });
   const { allocator } = rig.get(1);
-  const question = { nowSeconds: 0n, nicknames: new Map(), paxos: [], ring: null, healing: null };
+  const question = { nowSeconds: 0n, nicknames: new Map(), paxos: [], ring: null, v3: null };
   const payload = encodeUnicast({ type: 'ring-update', state: question });
   for (const peer of [7, 8]) allocator.onGossipUnicast(payload, peer as PeerName, rig.nowMs);
   rig.allocate(1, 'c1');
@@ -249,7 +249,7 @@ test('a pending allocation is cancelled when its container dies', () => {
   rig.allocate(1, 'b');
   assert.equal(rig.allocate(1, 'waiting'), null);
   const { allocator } = rig.get(1);
-  allocator.cancelOf('waiting', rig.nowMs);
+  allocator.cancelRequestsFor('waiting', rig.nowMs);
   rig.free(1, 'a', '10.0.0.1');
   assert.deepEqual(rig.addressesOf(1), ['10.0.0.2']);
 });
@@ -367,36 +367,37 @@ test('two hosts can share an anycast address without a conflict warning', () => 
   rig.introduce();
   rig.pass(30_000);
   assert.deepEqual(rig.addressesOf(2), ['10.9.9.9']);
-  for (const name of [1, 2]) assert.deepEqual(adviceOf(rig.get(name).allocator, rig.nowMs), []);
+  for (const name of [1, 2])
+    assert.deepEqual(ipamCheckLines(rig.get(name).allocator, rig.nowMs), []);
 });
 
 test('an address used by an unmanaged device is reported and temporarily excluded from allocation', () => {
   const rig = new IpamRig([1]);
   const { allocator } = rig.get(1);
   const mac = 0x0a0b0c0d0e0f as Mac;
-  assert.ok(allocator.noteStranger({ address: parseIpv4('10.0.0.1'), mac }, rig.nowMs));
+  assert.ok(allocator.recordUnmanaged({ address: parseIpv4('10.0.0.1'), mac }, rig.nowMs));
   assert.equal(rig.allocate(1, 'a'), '10.0.0.2');
-  const text = adviceOf(allocator, rig.nowMs).join();
+  const text = ipamCheckLines(allocator, rig.nowMs).join();
   assert.match(
     text,
     /10\.0\.0\.1 is excluded from allocation: .* MAC 0a:0b:0c:0d:0e:0f is using it/,
   );
   assert.equal(allocator.status(rig.nowMs).conflict, null);
   // If the address has already been allocated, it is reported as a conflict.
-  assert.ok(allocator.noteStranger({ address: parseIpv4('10.0.0.2'), mac }, rig.nowMs));
+  assert.ok(allocator.recordUnmanaged({ address: parseIpv4('10.0.0.2'), mac }, rig.nowMs));
   const { conflict, duplicates } = allocator.status(rig.nowMs);
   assert.equal(conflict, 'addresses conflict with an unknown host: 10.0.0.2 in use twice');
   assert.equal(duplicates[0]?.peerIdent, 'MAC 0a:0b:0c:0d:0e:0f');
   rig.pass(11 * 60_000);
-  assert.deepEqual(adviceOf(allocator, rig.nowMs), []);
+  assert.deepEqual(ipamCheckLines(allocator, rig.nowMs), []);
   assert.equal(rig.allocate(1, 'b'), '10.0.0.1');
   // The number of exclusions is capped, in case a device answers ARP requests for every address.
   let accepted = 0;
-  for (let i = 0; i < 2 * MAX_STRANGERS; i++) {
+  for (let i = 0; i < 2 * MAX_UNMANAGED_ADDRESSES; i++) {
     const address = (parseIpv4('10.1.0.0') + i) as Ipv4;
-    if (allocator.noteStranger({ address, mac }, rig.nowMs)) accepted++;
+    if (allocator.recordUnmanaged({ address, mac }, rig.nowMs)) accepted++;
   }
-  assert.equal(accepted, MAX_STRANGERS);
+  assert.equal(accepted, MAX_UNMANAGED_ADDRESSES);
 });
 
 test('a pending claim fails if a newly connected peer is using the address', () => {

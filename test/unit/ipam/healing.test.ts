@@ -7,15 +7,15 @@ import { test } from 'node:test';
 import { type Ipv4, parseCidr, parseIpv4 } from '../../../core/ipv4.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import {
-  decodeState,
-  encodeState,
+  decodeIpamState,
+  encodeIpamState,
   encodeUnicast,
   MAX_RING_ENTRIES,
 } from '../../../ipam/peers/codec.js';
 import { MAX_VERSION } from '../../../ipam/ring/ring.js';
 import { HostKeys } from '../../sim/world/host-keys.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
-import { adviceOf } from '../../support/ipam-advice.js';
+import { ipamCheckLines } from '../../support/ipam-advice.js';
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
@@ -25,7 +25,7 @@ const MINUTE = 60 * SECOND;
  * peer 2's range while peer 2 was unreachable.
  */
 function takeOverWhileUnreachable(originals: readonly number[] = []): IpamRig {
-  const rig = new IpamRig([1, 2], { originals });
+  const rig = new IpamRig([1, 2], { legacyPeers: originals });
   assert.equal(rig.allocate(2, 'd1'), '10.0.0.128');
   rig.allocate(2, 'd2');
   rig.gossip();
@@ -69,23 +69,23 @@ for (const originals of [[], [1]]) {
 }
 
 test('a range that a legacy peer also claims is kept, reported and excluded from allocation', () => {
-  const rig = new IpamRig([1, 2], { originals: [1] });
+  const rig = new IpamRig([1, 2], { legacyPeers: [1] });
   rig.gossip();
   rig.claim(2, 'd1', '10.0.0.200');
   const { allocator } = rig.get(2);
-  const state = decodeState([...allocator.completeState().encode()][0] as Uint8Array);
+  const state = decodeIpamState([...allocator.completeState().encode()][0] as Uint8Array);
   const { ring } = state;
   assert.ok(ring);
   const token = parseIpv4('10.0.0.192');
   const halved = ring.entries.map((entry) => ({ ...entry, free: Math.min(entry.free, 64) }));
   const claimed = { token, peer: rig.get(1).name, version: 0, free: 64 };
   const theirs = { ...ring, peer: rig.get(1).name, entries: [...halved, claimed] };
-  const payload = encodeState({ ...state, ring: theirs, healing: null });
+  const payload = encodeIpamState({ ...state, ring: theirs, v3: null });
   allocator.onGossip(payload, rig.get(1).name, rig.nowMs);
   rig.drain(rig.get(2));
   assert.equal(allocator.gauges().conflicts, 1);
   assert.deepEqual(rig.ringOf(2), ['10.0.0.0 1', '10.0.0.128 2']);
-  assert.match(adviceOf(allocator, rig.nowMs).join(' '), /disputed .*runs Weave Net 2/);
+  assert.match(ipamCheckLines(allocator, rig.nowMs).join(' '), /disputed .*runs Weave Net 2/);
   assert.equal(rig.allocate(2, 'waits'), null, 'until its ranges are confirmed again');
   rig.gossip();
   for (let n = 0; n < 80; n++) rig.allocate(2, `many${n}`);
@@ -102,20 +102,22 @@ test('a ring for a different allocation range is rejected without closing the co
   const { allocator } = left.get(1);
   assert.equal(allocator.onGossip(other as Uint8Array, wide.get(2).name, 6), null);
   assert.equal(allocator.counters['ipam-rings-refused'], 1);
-  assert.match(adviceOf(allocator, 6).join(), /Incompatible IP allocation ranges/);
+  assert.match(ipamCheckLines(allocator, 6).join(), /Incompatible IP allocation ranges/);
   assert.match(allocator.status(6).summary, /^addresses conflict with .*02\(host2\)/);
   assert.deepEqual(left.ringOf(1), ['10.0.0.0 1']);
 });
 
 test('a range with the maximum version number can still be taken over', () => {
   const rig = new IpamRig([1, 2, 3]);
-  const state = decodeState([...rig.get(1).allocator.completeState().encode()][0] as Uint8Array);
+  const state = decodeIpamState(
+    [...rig.get(1).allocator.completeState().encode()][0] as Uint8Array,
+  );
   const { ring } = state;
   assert.ok(ring);
   const entries = ring.entries.map((one) =>
     one.peer === 1 ? { ...one, version: 2 ** 32 - 1 } : one,
   );
-  const payload = encodeState({ ...state, ring: { ...ring, entries } });
+  const payload = encodeIpamState({ ...state, ring: { ...ring, entries } });
   for (const peer of [2, 3]) {
     rig.get(peer).allocator.onGossip(payload, rig.get(1).name, rig.nowMs);
     rig.drain(rig.get(peer));
@@ -137,7 +139,7 @@ test('a range with the maximum version number can still be taken over', () => {
 test('a ring with the maximum number of entries is not split further', () => {
   const rig = new IpamRig([1, 2], { universe: '10.0.0.0/8' });
   const { allocator } = rig.get(1);
-  const state = decodeState([...allocator.completeState().encode()][0] as Uint8Array);
+  const state = decodeIpamState([...allocator.completeState().encode()][0] as Uint8Array);
   const { ring } = state;
   assert.ok(ring);
   const upper = ring.entries.find(({ peer }) => peer === 2)?.token ?? assert.fail();
@@ -147,12 +149,12 @@ test('a ring with the maximum number of entries is not split further', () => {
       return { token: (upper + i) as Ipv4, peer: rig.get(2).name, version: 9, free: 0 };
     }),
   ];
-  const payload = encodeState({ ...state, ring: { ...ring, peer: rig.get(2).name, entries } });
+  const payload = encodeIpamState({ ...state, ring: { ...ring, peer: rig.get(2).name, entries } });
   allocator.onGossip(payload, rig.get(2).name, rig.nowMs);
   const wanted = encodeUnicast({ type: 'space-request', range: ring });
   allocator.onGossipUnicast(wanted, rig.get(2).name, rig.nowMs);
   const [own] = allocator.completeState().encode();
-  assert.equal(decodeState(own as Uint8Array).ring?.entries.length, MAX_RING_ENTRIES);
+  assert.equal(decodeIpamState(own as Uint8Array).ring?.entries.length, MAX_RING_ENTRIES);
 });
 
 test('the ranges of a reachable peer cannot be taken over, even with force', () => {
@@ -212,7 +214,7 @@ test('a host that dies during a takeover blocks other takeovers for 30 seconds',
 });
 
 test('a legacy peer that owns an address in use locally is asked for it once a minute', () => {
-  const rig = new IpamRig([1, 2], { originals: [1] });
+  const rig = new IpamRig([1, 2], { legacyPeers: [1] });
   assert.equal(rig.allocate(1, 'theirs'), '10.0.0.1');
   rig.gossip();
   rig.add(2, rig.get(2).disk, [{ ident: 'ours', cidr: parseCidr('10.0.0.1/24'), watched: true }]);
@@ -258,7 +260,7 @@ test('a peer that returns after its ranges were taken over can allocate again wi
   assert.equal(rig.resultOf(1, taken), 'granted');
   rig.pass(20 * SECOND);
   rig.down.delete(name);
-  allocator.handleStandstill(rig.nowMs, true);
+  allocator.handleStall(rig.nowMs, true);
   rig.introduce();
   rig.gossip();
   const id = allocator.allocate({ ident: 'after', subnet: null, watched: true }, rig.nowMs);
@@ -289,7 +291,10 @@ test('IPAM status shows how long a range owner has been unreachable and how many
   const gauges = allocator.gauges();
   assert.equal(gauges.unreachableCount, 1);
   assert.equal(gauges.unreachablePercentage, 25);
-  assert.match(adviceOf(allocator, rig.nowMs).join(), /owns 64 addresses \(25\.0 %.*for 12 min/);
+  assert.match(
+    ipamCheckLines(allocator, rig.nowMs).join(),
+    /owns 64 addresses \(25\.0 %.*for 12 min/,
+  );
 });
 
 test('the majority automatically reclaims the ranges of an unreachable peer after the timeout', () => {
@@ -312,15 +317,15 @@ test('with automatic reclaim enabled, a peer cut off from the majority pauses al
   rig.get(3).allocator.handlePeersChanged(rig.nowMs);
   assert.notEqual(rig.allocate(3, 'early'), null);
   rig.pass(3 * MINUTE);
-  assert.equal(rig.get(3).allocator.status(rig.nowMs).held, 'isolated');
+  assert.equal(rig.get(3).allocator.status(rig.nowMs).pauseReason, 'isolated');
   assert.equal(rig.allocate(3, 'late'), null);
   assert.match(
-    adviceOf(rig.get(3).allocator, rig.nowMs).join(),
+    ipamCheckLines(rig.get(3).allocator, rig.nowMs).join(),
     /most range owners are unreachable/,
   );
   rig.down.clear();
   rig.pass(10 * SECOND);
-  assert.equal(rig.get(3).allocator.status(rig.nowMs).held, null);
+  assert.equal(rig.get(3).allocator.status(rig.nowMs).pauseReason, null);
   assert.equal(rig.addressesOf(3).length, 2);
 });
 
@@ -341,7 +346,7 @@ test('the address exhaustion warning reports local and remote address counts', (
   rig.down.add(rig.get(2).name);
   rig.get(1).allocator.handlePeersChanged(rig.nowMs);
   assert.equal(rig.allocate(1, 'c9'), null);
-  const text = adviceOf(rig.get(1).allocator, rig.nowMs).join(' ');
+  const text = ipamCheckLines(rig.get(1).allocator, rig.nowMs).join(' ');
   assert.match(
     text,
     /waiting for a free address in 10\.0\.0\.0\/29 \(c9\): 3 in use here, 0 free here; 3 at/,
@@ -365,14 +370,17 @@ test('allocation is paused with a warning while another host has the same peer n
   const { allocator, name } = rig.get(2);
   rig.cloned.add(name);
   rig.pass(10 * SECOND);
-  assert.equal(allocator.status(rig.nowMs).held, 'cloned');
-  assert.match(adviceOf(allocator, rig.nowMs).join(), /another host may have the same peer name/);
+  assert.equal(allocator.status(rig.nowMs).pauseReason, 'cloned');
+  assert.match(
+    ipamCheckLines(allocator, rig.nowMs).join(),
+    /another host may have the same peer name/,
+  );
   assert.equal(rig.allocate(2, 'c1'), null);
   // The other peer continues to allocate from its own range.
   assert.equal(rig.allocate(1, 'c1'), '10.0.0.1');
   rig.cloned.delete(name);
   rig.pass(20 * SECOND);
-  assert.equal(allocator.status(rig.nowMs).held, null);
+  assert.equal(allocator.status(rig.nowMs).pauseReason, null);
   assert.deepEqual(rig.addressesOf(2), ['10.0.0.128']);
 });
 
@@ -392,7 +400,7 @@ test('a peer restored from stale state learns from a third peer which ranges it 
   rig.deliver();
   rig.pass(10 * SECOND);
   assert.notEqual(rig.resultOf(1, id), 'granted');
-  assert.equal(rig.get(1).allocator.status(rig.nowMs).held, null);
+  assert.equal(rig.get(1).allocator.status(rig.nowMs).pauseReason, null);
   assert.notEqual(rig.allocate(1, 'c2'), null);
 });
 
@@ -430,7 +438,7 @@ test('addresses used by a departing peer are not reallocated until it has discon
 
 test('a peer downgraded to Weave Net 2 is not sent v3 IPAM messages', () => {
   const originals: number[] = [];
-  const rig = new IpamRig([1, 2, 3], { originals });
+  const rig = new IpamRig([1, 2, 3], { legacyPeers: originals });
   rig.gossip();
   rig.down.add(rig.get(2).name);
   rig.pass(10 * SECOND);
@@ -454,12 +462,12 @@ test('a range assigned to a forged peer is returned when its real owner reconnec
   rig.down.add(victim.name);
   misled.allocator.handlePeersChanged(rig.nowMs);
   const [payload] = misled.allocator.completeState().encode() ?? [];
-  const { ring, ...state } = decodeState(payload as Uint8Array);
+  const { ring, ...state } = decodeIpamState(payload as Uint8Array);
   assert.ok(ring !== null);
   const entries = ring.entries.map((entry) =>
     entry.peer === victim.name ? { ...entry, peer: invented, version: MAX_VERSION } : entry,
   );
-  const forged = encodeState({ ...state, ring: { ...ring, entries } });
+  const forged = encodeIpamState({ ...state, ring: { ...ring, entries } });
   misled.allocator.onGossip(forged, invented, rig.nowMs);
   assert.notDeepEqual(rig.ringOf(1), before, 'believed while the owner is away');
   rig.down.delete(victim.name);

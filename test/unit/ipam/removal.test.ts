@@ -5,7 +5,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { IpamFailure } from '../../../ipam/interfaces.js';
 import { IpamRig } from '../../sim/world/ipam-rig.js';
-import { adviceOf } from '../../support/ipam-advice.js';
+import { ipamCheckLines } from '../../support/ipam-advice.js';
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
@@ -28,7 +28,7 @@ function remove(rig: IpamRig, by: number, peer: string, force = false): string |
 }
 
 const adviceFor = (rig: IpamRig, name: number): string =>
-  adviceOf(rig.get(name).allocator, rig.nowMs).join('\n');
+  ipamCheckLines(rig.get(name).allocator, rig.nowMs).join('\n');
 
 test('a host that reaches no peers is advised to check its own network, and rmpeer requires --force', () => {
   const rig = new IpamRig([1, 2]);

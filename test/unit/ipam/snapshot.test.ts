@@ -1,10 +1,10 @@
 /** Tests merging IPAM changes that are waiting to be written to disk. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { IpamChange, IpamSnapshot, StoredHolder } from '../../../ipam/interfaces.js';
-import { joinChanges } from '../../../ipam/snapshot.js';
+import type { IpamChange, IpamSnapshot, StoredAllocation } from '../../../ipam/interfaces.js';
+import { mergeIpamChanges } from '../../../ipam/snapshot.js';
 
-const holder = (ident: string, watched = false): StoredHolder => ({
+const holder = (ident: string, watched = false): StoredAllocation => ({
   ident,
   watched,
   cidrs: [],
@@ -12,7 +12,7 @@ const holder = (ident: string, watched = false): StoredHolder => ({
 });
 
 function change(
-  holders: readonly (readonly [string, StoredHolder | null])[],
+  holders: readonly (readonly [string, StoredAllocation | null])[],
   uid = '',
 ): IpamChange {
   const head = uid === '' ? null : ({ uid } as IpamSnapshot);
@@ -27,8 +27,8 @@ test('merging pending IPAM changes keeps the latest change per owner without cop
     ],
     '1',
   );
-  const joined = joinChanges(
-    joinChanges(null, first),
+  const joined = mergeIpamChanges(
+    mergeIpamChanges(null, first),
     change([
       ['a', null],
       ['c', holder('c')],
@@ -38,7 +38,7 @@ test('merging pending IPAM changes keeps the latest change per owner without cop
   assert.deepEqual([...joined.holders.keys()].sort(), ['a', 'b', 'c']);
   assert.equal(joined.holders.get('a'), null);
   assert.equal(joined.holders, first.holders);
-  const last = joinChanges(joined, change([['b', holder('b', true)]], '2'));
+  const last = mergeIpamChanges(joined, change([['b', holder('b', true)]], '2'));
   assert.deepEqual([last.head?.uid, last.holders.get('b')?.watched], ['2', true]);
   assert.equal(last.snapshot().uid, '2');
 });

@@ -1,9 +1,9 @@
 /** Converts IPAM gossip state to and from the format of the test vectors. */
 import { formatIpv4 } from '../../../core/ipv4.js';
 import { formatPeerName, parsePeerName } from '../../../core/peer-name.js';
-import type { GossipState } from '../../../ipam/peers/codec.js';
-import type { NodeEntry, ProposalId } from '../../../ipam/ring/paxos.js';
-import { type RingText, ringFrom } from './ring/ring-vectors.js';
+import type { IpamGossipState } from '../../../ipam/peers/codec.js';
+import type { PaxosNodeEntry, ProposalId } from '../../../ipam/ring/paxos.js';
+import { type RingVector, ringFromVector } from './ring/ring-vectors.js';
 
 interface ProposalText {
   readonly name: string;
@@ -11,7 +11,7 @@ interface ProposalText {
   readonly uid: string;
 }
 
-export interface StateText {
+export interface GossipStateVector {
   readonly now: string;
   readonly nicknames: Readonly<Record<string, string>>;
   readonly paxos:
@@ -25,7 +25,7 @@ export interface StateText {
         };
       }[]
     | null;
-  readonly ring: RingText | null;
+  readonly ring: RingVector | null;
 }
 
 const proposalFrom = ({ name, round, uid }: ProposalText): ProposalId => ({
@@ -33,7 +33,7 @@ const proposalFrom = ({ name, round, uid }: ProposalText): ProposalId => ({
   proposer: { name: parsePeerName(name), uid: BigInt(uid) },
 });
 
-export function stateFrom(text: StateText): GossipState {
+export function gossipStateFromVector(text: GossipStateVector): IpamGossipState {
   const names = Object.entries(text.nicknames).map(
     ([name, nickname]) => [parsePeerName(name), nickname] as const,
   );
@@ -52,8 +52,8 @@ export function stateFrom(text: StateText): GossipState {
           },
         },
       })) ?? null,
-    ring: text.ring === null ? null : ringFrom(text.ring),
-    healing: null,
+    ring: text.ring === null ? null : ringFromVector(text.ring),
+    v3: null,
   };
 }
 
@@ -63,7 +63,10 @@ const proposalText = ({ round, proposer }: ProposalId): ProposalText => ({
   uid: `${proposer.uid}`,
 });
 
-const entryText = ({ node, claims }: NodeEntry): NonNullable<StateText['paxos']>[number] => ({
+const entryText = ({
+  node,
+  claims,
+}: PaxosNodeEntry): NonNullable<GossipStateVector['paxos']>[number] => ({
   node: { name: formatPeerName(node.name), uid: `${node.uid}` },
   promise: proposalText(claims.promise),
   accepted: proposalText(claims.accepted),
@@ -76,7 +79,7 @@ const entryText = ({ node, claims }: NodeEntry): NonNullable<StateText['paxos']>
 /**
  * Converts gossip state to the vector format, sorting unordered lists so that they can be compared.
  */
-export function stateText(state: GossipState): StateText {
+export function gossipStateToVector(state: IpamGossipState): GossipStateVector {
   const { ring } = state;
   const paxos = state.paxos?.map(entryText) ?? null;
   paxos?.sort((a, b) => `${a.node.name}${a.node.uid}`.localeCompare(`${b.node.name}${b.node.uid}`));

@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr } from '../../../core/ip.js';
-import { withManifest } from '../../../kubernetes/options.js';
+import { withManifestSettings } from '../../../kubernetes/options.js';
 import { settingsFromArguments } from '../../../router/options/option-sources.js';
 import { optionSpecs } from '../../../router/options/option-table.js';
-import { interpretStart, type LoadedConfig } from '../../../router/options/router-config.js';
+import { type LoadedConfig, parseStartRequest } from '../../../router/options/router-config.js';
 
 const NODE = { HOSTNAME: 'node-a' };
 
 const start = (env: Readonly<Record<string, string>>, ...argv: string[]) =>
-  interpretStart({
+  parseStartRequest({
     argv: ['--kubernetes', ...argv],
     env,
     hostName: 'pod',
@@ -26,7 +26,7 @@ function load(env: Readonly<Record<string, string>>, ...argv: string[]): LoadedC
 
 test('the manifest sets only options that the router supports', () => {
   const env = { SECOND_NETWORK: '1', WEAVE_PASSWORD: '' };
-  const { settings } = withManifest(settingsFromArguments([]), env, settingsFromArguments);
+  const { settings } = withManifestSettings(settingsFromArguments([]), env, settingsFromArguments);
   const unknown = settings.filter(({ option }) => !Object.hasOwn(optionSpecs, option));
   assert.deepEqual(unknown, []);
 });
@@ -39,7 +39,7 @@ test('the Kubernetes defaults match those of Weave Net 2', () => {
     exposeCidr: null,
     hairpin: true,
     passwordSecret: null,
-    followsNodes: true,
+    connectsToNodes: true,
     isSecond: false,
   });
   assert.equal(config.nickname, 'node-a');
@@ -105,7 +105,7 @@ test('applies manifest variables and lets EXTRA_ARGS override them', () => {
     nodeName: 'node-a',
     exposeCidr: '10.40.0.1/16',
     hairpin: false,
-    followsNodes: false,
+    connectsToNodes: false,
     isSecond: false,
     passwordSecret: { namespace: 'kube-system', name: 'weave-password', key: 'password' },
   });
@@ -117,7 +117,7 @@ test('applies manifest variables and lets EXTRA_ARGS override them', () => {
 
 test("an empty WEAVE_PASSWORD does not fall back to the host's password file", () => {
   const start = (env: Readonly<Record<string, string>>): LoadedConfig => {
-    const request = interpretStart({
+    const request = parseStartRequest({
       argv: ['--kubernetes'],
       env: { ...NODE, ...env },
       hostName: 'pod',

@@ -6,12 +6,12 @@ import { concatBytes, fromHex, toHex } from '../../../core/bytes.js';
 import { DecodeError } from '../../../core/errors.js';
 import { formatPeerName, type PeerName } from '../../../core/peer-name.js';
 import {
+  CONTROL_TAG,
   decodeGossip,
   decodeOverlayControl,
   encodeGossip,
   encodeOverlayControl,
   isOverlayTag,
-  TAG,
 } from '../../../mesh/control-message.js';
 import { loadVectors } from '../../support/vectors.js';
 
@@ -38,20 +38,20 @@ for (const item of cases) {
     const message = fromHex(item.hex);
     const payload = message.subarray(1);
     assert.equal(message[0], item.tag);
-    if (item.tag === TAG.gossipUnicast) {
+    if (item.tag === CONTROL_TAG.gossipUnicast) {
       const decoded = decodeGossip(item.tag, payload);
       assert.ok(decoded.kind === 'unicast');
       assert.equal(formatPeerName(decoded.destination), item.destination);
       checkGossip(decoded, item);
       assert.equal(tagged(item.tag, encodeGossip(decoded)), item.hex);
-    } else if (item.tag === TAG.gossip || item.tag === TAG.gossipBroadcast) {
+    } else if (item.tag === CONTROL_TAG.gossip || item.tag === CONTROL_TAG.gossipBroadcast) {
       const decoded = decodeGossip(item.tag, payload);
       checkGossip(decoded, item);
       assert.equal(tagged(item.tag, encodeGossip(decoded)), item.hex);
     } else if (isOverlayTag(item.tag)) {
       checkOverlayControl(item, payload);
     } else {
-      assert.equal(item.tag, TAG.heartbeat);
+      assert.equal(item.tag, CONTROL_TAG.heartbeat);
       assert.equal(payload.length, 0);
     }
   });
@@ -67,7 +67,7 @@ function checkGossip(
 }
 
 function checkOverlayControl(item: Case, payload: Uint8Array): void {
-  const oldStyle = item.tag !== TAG.overlayControl;
+  const oldStyle = item.tag !== CONTROL_TAG.overlayControl;
   const decoded = decodeOverlayControl(item.tag, payload, oldStyle);
   assert.ok(decoded !== null);
   assert.equal(decoded.forwarderIndex, item.forwarder_index ?? 0);
@@ -78,15 +78,15 @@ function checkOverlayControl(item: Case, payload: Uint8Array): void {
 }
 
 test('ignores the malformed overlay control messages that crash Weave Net 2', () => {
-  assert.equal(decodeOverlayControl(TAG.overlayControl, new Uint8Array(0), false), null);
-  assert.equal(decodeOverlayControl(TAG.overlayControl, Uint8Array.of(0), false), null);
-  assert.equal(decodeOverlayControl(TAG.sleeveEstablished, new Uint8Array(0), false), null);
-  assert.equal(decodeOverlayControl(TAG.overlayControl, Uint8Array.of(0, 1), true), null);
+  assert.equal(decodeOverlayControl(CONTROL_TAG.overlayControl, new Uint8Array(0), false), null);
+  assert.equal(decodeOverlayControl(CONTROL_TAG.overlayControl, Uint8Array.of(0), false), null);
+  assert.equal(decodeOverlayControl(CONTROL_TAG.sleeveEstablished, new Uint8Array(0), false), null);
+  assert.equal(decodeOverlayControl(CONTROL_TAG.overlayControl, Uint8Array.of(0, 1), true), null);
 });
 
 test('rejects a gossip message whose source peer name exceeds 48 bits', () => {
   const payload = fromHex('040c000178' + '0a0600f901000000000000' + '040a000100');
-  assert.throws(() => decodeGossip(TAG.gossip, payload), DecodeError);
+  assert.throws(() => decodeGossip(CONTROL_TAG.gossip, payload), DecodeError);
 });
 
 test('any gossip unicast survives an encode and decode round trip', () => {
@@ -99,7 +99,7 @@ test('any gossip unicast survives an encode and decode round trip', () => {
       fc.uint8Array(),
       (channel, source, destination, payload) => {
         const message = { kind: 'unicast', channel, source, destination, payload };
-        assert.deepEqual(decodeGossip(TAG.gossipUnicast, encodeGossip(message)), message);
+        assert.deepEqual(decodeGossip(CONTROL_TAG.gossipUnicast, encodeGossip(message)), message);
       },
     ),
   );

@@ -42,7 +42,7 @@ function setUp(remembered: readonly PeerName[] = [], hasKeys = true, random = ne
   mesh.registerChannel(new SimChannel('words'));
   const options = {
     ...common,
-    doorkeeper: null,
+    credentials: null,
     connId: 1,
     outbound: true,
     remoteAddr: '192.0.2.1:6783',
@@ -216,7 +216,7 @@ test("a forged topology entry with the maximum version does not override a host'
   sendTopology(
     encodeTopology([entry(remoteName, { uid: 2n, connections: linkMap([link(victim)]) })]),
   );
-  sendTopology(there.encodeNews([victim], true));
+  sendTopology(there.encodeCompact([victim], true));
   const last = 2n ** 64n - 1n;
   const forged = entry(victim, { uid: last, version: last });
   sendTopology(encodeChanges([{ kind: 'complete', entry: forged }]));

@@ -30,7 +30,7 @@ function isAdmitted(rotates: boolean): boolean {
       remoteAddr: '192.0.2.1:6783',
       localAddr: '192.0.2.2:40000',
       identity: { name: 2 as PeerName, nickname: '', uid: 2n, shortId: null },
-      doorkeeper: membersOf(2 as PeerName, password),
+      credentials: membersOf(2 as PeerName, password),
       overlays: ['sleeve'],
       ciphers: ['nacl'],
       extraFeatures: {},

@@ -7,9 +7,9 @@ import { test } from 'node:test';
 import type { PeerName } from '../../../core/peer-name.js';
 import type { Overlay, OverlayEvent, OverlayPeering } from '../../../mesh/overlay.js';
 import {
-  CONTROL_BURST,
   commonOverlays,
   MAX_CONTROL_BYTES,
+  OVERLAY_CONTROL_BURST,
   OverlaySwitch,
   type OverlaySwitchAction,
 } from '../../../mesh/overlay-switch.js';
@@ -126,13 +126,13 @@ test('counts and ignores the malformed control messages that crash Weave Net 2',
 
 test('rate-limits control messages before they reach the data plane', () => {
   const { overlays, overlaySwitch } = setUp(['sleeve'], ['sleeve']);
-  for (let i = 0; i < 10 * CONTROL_BURST; i++) {
+  for (let i = 0; i < 10 * OVERLAY_CONTROL_BURST; i++) {
     overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 3, 5, 6), 1000);
   }
-  assert.equal(overlays[0].calls.length, 1 + CONTROL_BURST);
-  assert.equal(overlaySwitch.counters['overlay-control-too-often'], 9 * CONTROL_BURST);
+  assert.equal(overlays[0].calls.length, 1 + OVERLAY_CONTROL_BURST);
+  assert.equal(overlaySwitch.counters['overlay-control-too-often'], 9 * OVERLAY_CONTROL_BURST);
   overlaySwitch.handleControl(7, 7, Uint8Array.of(0, 3, 5, 6), 2000);
-  assert.equal(overlays[0].calls.length, 2 + CONTROL_BURST, 'later ones do again');
+  assert.equal(overlays[0].calls.length, 2 + OVERLAY_CONTROL_BURST, 'later ones do again');
 });
 
 test('a peer that advertises no overlays uses the old sleeve control message format', () => {

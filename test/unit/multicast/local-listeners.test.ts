@@ -7,8 +7,8 @@ import { test } from 'node:test';
 import type { Mac } from '../../../core/mac.js';
 import {
   formatGroup,
-  type Group,
-  type GroupQuestion,
+  type GroupQuery,
+  type MulticastGroup,
   readGroup,
 } from '../../../core/multicast-group.js';
 import { LocalListeners, MAX_GROUPS } from '../../../multicast/local-listeners.js';
@@ -16,7 +16,7 @@ import { LocalListeners, MAX_GROUPS } from '../../../multicast/local-listeners.j
 const A = 0xa as Mac;
 const B = 0xb as Mac;
 const START_MS = 15_000;
-const groupOf = (last: number): Group =>
+const groupOf = (last: number): MulticastGroup =>
   readGroup(Uint8Array.of(239, 1, Math.floor(last / 256), last % 256), 0, 4);
 const G = groupOf(1);
 
@@ -28,22 +28,22 @@ class Bridge {
   nowMs = 0;
   readonly table = new LocalListeners(0);
   /** The groups that each responsive workload has joined. */
-  readonly listening = new Map<Mac, Set<Group>>();
+  readonly listening = new Map<Mac, Set<MulticastGroup>>();
   readonly journal: string[] = [];
 
-  join(mac: Mac, ...groups: readonly Group[]): void {
+  join(mac: Mac, ...groups: readonly MulticastGroup[]): void {
     const known = this.listening.get(mac) ?? new Set();
     for (const group of groups) known.add(group);
     this.listening.set(mac, known);
     this.report(mac, groups, false);
   }
 
-  leave(mac: Mac, ...groups: readonly Group[]): void {
+  leave(mac: Mac, ...groups: readonly MulticastGroup[]): void {
     for (const group of groups) this.listening.get(mac)?.delete(group);
     this.report(mac, groups, true);
   }
 
-  report(mac: Mac, groups: readonly Group[], isLeaving: boolean): void {
+  report(mac: Mac, groups: readonly MulticastGroup[], isLeaving: boolean): void {
     const reports = groups.map((group) => ({ group, isLeaving }));
     if (reports.length > 0) this.table.handle({ type: 'report', mac, reports }, this.nowMs);
     this.#answer();
@@ -66,8 +66,8 @@ class Bridge {
   }
 
   #answer(): void {
-    for (let one = this.table.pollQuestion(); one !== null; one = this.table.pollQuestion()) {
-      const { group, family, to } = one as GroupQuestion;
+    for (let one = this.table.pollQuery(); one !== null; one = this.table.pollQuery()) {
+      const { group, family, to } = one as GroupQuery;
       const about = group === null ? 'all' : formatGroup(group);
       this.journal.push(`${this.nowMs} IPv${family} ${about}${to === null ? '' : ` of ${to}`}`);
       if (family === 6) continue;
@@ -91,11 +91,11 @@ function settled(): Bridge {
 test('the listener table is complete after three general queries at startup', () => {
   const bridge = new Bridge();
   bridge.listening.set(A, new Set([G]));
-  assert.equal(bridge.table.gap, 'it has just started');
+  assert.equal(bridge.table.incompleteReason, 'it has just started');
   bridge.run(START_MS - 1);
-  assert.equal(bridge.table.gap, 'it has just started');
+  assert.equal(bridge.table.incompleteReason, 'it has just started');
   bridge.run(1);
-  assert.equal(bridge.table.gap, null);
+  assert.equal(bridge.table.incompleteReason, null);
   assert.equal(bridge.groups, '239.1.0.1');
   const queries = [0, 5_000, 10_000].flatMap((atMs) => [`${atMs} IPv4 all`, `${atMs} IPv6 all`]);
   assert.deepEqual(bridge.journal, queries);
@@ -179,28 +179,28 @@ test('a newly seen MAC address receives a unicast general query', () => {
 test('a local multicast router makes the host subscribe to all groups', () => {
   const bridge = settled();
   bridge.table.handle({ type: 'router', mac: A }, bridge.nowMs);
-  assert.equal(bridge.table.gap, 'it has a multicast router');
+  assert.equal(bridge.table.incompleteReason, 'it has a multicast router');
   bridge.run(250_000);
-  assert.notEqual(bridge.table.gap, null);
+  assert.notEqual(bridge.table.incompleteReason, null);
   bridge.run(15_000);
-  assert.equal(bridge.table.gap, null);
+  assert.equal(bridge.table.incompleteReason, null);
 });
 
 test('the listener table is marked incomplete and rebuilt after too many groups or missed messages', () => {
   const bridge = settled();
   const many = Array.from({ length: MAX_GROUPS }, (_, i) => groupOf(i + 10));
   bridge.join(A, ...many);
-  assert.equal(bridge.table.gap, null);
+  assert.equal(bridge.table.incompleteReason, null);
   bridge.join(B, G);
-  assert.equal(bridge.table.gap, 'its workloads listen to too many groups');
+  assert.equal(bridge.table.incompleteReason, 'its workloads listen to too many groups');
   bridge.leave(A, ...many);
   bridge.run(74_999);
-  assert.notEqual(bridge.table.gap, null);
+  assert.notEqual(bridge.table.incompleteReason, null);
   bridge.run(1);
-  assert.equal(bridge.table.gap, null);
+  assert.equal(bridge.table.incompleteReason, null);
   assert.equal(bridge.groups, '239.1.0.1');
   bridge.table.handle({ type: 'missed' }, bridge.nowMs);
-  assert.equal(bridge.table.gap, 'its workloads join and leave groups too often');
+  assert.equal(bridge.table.incompleteReason, 'its workloads join and leave groups too often');
 });
 
 test('the listener table is rebuilt after a long process stall', () => {
@@ -208,9 +208,9 @@ test('the listener table is rebuilt after a long process stall', () => {
   bridge.join(A, G);
   bridge.nowMs += 20_000;
   bridge.run(0);
-  assert.equal(bridge.table.gap, 'its router process was stalled');
+  assert.equal(bridge.table.incompleteReason, 'its router process was stalled');
   bridge.run(START_MS);
-  assert.equal(bridge.table.gap, null);
+  assert.equal(bridge.table.incompleteReason, null);
   assert.equal(bridge.groups, '239.1.0.1');
 });
 

@@ -2,13 +2,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Mac } from '../../../core/mac.js';
-import { formatGroup, type Group, readGroup } from '../../../core/multicast-group.js';
+import { formatGroup, type MulticastGroup, readGroup } from '../../../core/multicast-group.js';
 import type { PeerName } from '../../../core/peer-name.js';
-import { decodeNeeds } from '../../../multicast/host-needs.js';
+import { decodeGroupRecord } from '../../../multicast/group-subscriptions.js';
 import { MulticastTable } from '../../../multicast/multicast-table.js';
 
 const [LOCAL, OTHER] = [1, 2] as [PeerName, PeerName];
-const groupOf = (last: number): Group => readGroup(Uint8Array.of(239, 1, 0, last), 0, 4);
+const groupOf = (last: number): MulticastGroup => readGroup(Uint8Array.of(239, 1, 0, last), 0, 4);
 
 class Host {
   nowMs = 0;
@@ -18,14 +18,14 @@ class Host {
 
   constructor() {
     const write = (_subject: number, _number: number, content: Uint8Array): void => {
-      const { needs } = decodeNeeds(content);
+      const { needs } = decodeGroupRecord(content);
       const text = typeof needs === 'string' ? needs : [...needs].map(formatGroup).join(' ');
       this.published.push(`${this.nowMs} ${text}`);
     };
-    const book = { follow: () => {}, write };
+    const records = { subscribe: () => {}, publish: write };
     this.table = new MulticastTable(
       LOCAL,
-      { book, hosts: () => [LOCAL, OTHER], uidOf: () => 7n },
+      { records, hosts: () => [LOCAL, OTHER], uidOf: () => 7n },
       0,
     );
     this.run(15_010);

@@ -4,19 +4,19 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { aboutMulticast } from '../../../api/findings.js';
-import type { Report, ReportPorts } from '../../../api/report.js';
+import { multicastFindings } from '../../../api/findings.js';
+import type { Report, ReportPortSecurity } from '../../../api/report.js';
 import { reportJson } from '../../../core/exact-json.js';
 import { parseMac } from '../../../core/mac.js';
-import { metricsText } from '../../../core/metrics.js';
+import { renderMetrics } from '../../../core/metrics.js';
 import type { PeerName } from '../../../core/peer-name.js';
 import { buildOverview } from '../../../dashboard/build-overview.js';
-import type { GroupStream } from '../../../fastdp/status.js';
+import type { MulticastStreamStats } from '../../../fastdp/status.js';
 import { multicastMetrics } from '../../../multicast/metrics.js';
 import { reportMulticast } from '../../../multicast/report.js';
 import { buildReport } from '../../../router/report/report.js';
-import { statusPages } from '../../../router/report/status-pages.js';
-import { input, one, two } from '../router/report/report-rig.js';
+import { statusViews } from '../../../router/report/status-views.js';
+import { HOST1_PEER, HOST2_PEER, sampleReportInput } from '../router/report/report-rig.js';
 
 const [camera, viewer] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parseMac) as [
   ReturnType<typeof parseMac>,
@@ -25,7 +25,7 @@ const [camera, viewer] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parseMac
 const GROUP = '239.1.2.3';
 const WORKLOADS = [{ mac: '02:00:00:00:00:01', name: 'camera', portName: 'vethwepl1' }];
 
-const stream = (changed: Partial<GroupStream> = {}): GroupStream => ({
+const stream = (changed: Partial<MulticastStreamStats> = {}): MulticastStreamStats => ({
   mac: camera,
   group: GROUP,
   framesPerSecond: 25_000,
@@ -42,17 +42,20 @@ const STATUS = {
     {
       group: GROUP,
       listeners: [
-        { host: one, workloads: [viewer] },
-        { host: two, workloads: [] },
+        { host: HOST1_PEER, workloads: [viewer] },
+        { host: HOST2_PEER, workloads: [] },
       ],
     },
   ],
-  everything: [{ host: two, reason: 'it runs Weave Net 2' }],
+  everything: [{ host: HOST2_PEER, reason: 'it runs Weave Net 2' }],
 };
 
-function reportInput(streams: readonly GroupStream[], dropped: ReportPorts['Dropped'] = []) {
-  const ports: ReportPorts = { State: 'on', Pods: 0, Closed: 0, Dropped: dropped };
-  const nicknameOf = (peer: PeerName) => (peer === one ? 'host1' : 'host2');
+function reportInput(
+  streams: readonly MulticastStreamStats[],
+  dropped: ReportPortSecurity['Dropped'] = [],
+) {
+  const ports: ReportPortSecurity = { State: 'on', Pods: 0, Isolated: 0, Dropped: dropped };
+  const nicknameOf = (peer: PeerName) => (peer === HOST1_PEER ? 'host1' : 'host2');
   const section = reportMulticast(
     { status: STATUS, workloads: WORKLOADS },
     streams,
@@ -63,15 +66,17 @@ function reportInput(streams: readonly GroupStream[], dropped: ReportPorts['Drop
 }
 
 test('the JSON report has an empty sender list for a multicast group without senders', () => {
-  const { WeaveNet: own } = JSON.parse(reportJson(buildReport(input(reportInput([]))))) as Report;
+  const { WeaveNet: own } = JSON.parse(
+    reportJson(buildReport(sampleReportInput(reportInput([])))),
+  ) as Report;
   assert.deepEqual(own?.Multicast?.Groups[0]?.Senders, []);
   assert.deepEqual(own?.Multicast?.Groups[0]?.Listeners[1]?.Workloads, []);
 });
 
 test('status, dashboard and metrics show the senders and listeners of each multicast group', async () => {
   const parts = reportInput([stream(), stream({ group: '239.9.9.9', framesPerSecond: 1 })]);
-  const report = buildReport(input(parts));
-  assert.deepEqual(statusPages.get('multicast')?.(report)?.split('\n'), [
+  const report = buildReport(sampleReportInput(parts));
+  assert.deepEqual(statusViews.get('multicast')?.(report)?.split('\n'), [
     '239.1.2.3        from  camera, 25000 frames/s',
     '                 to    host1 (02:00:00:00:00:02); host2',
     '239.9.9.9        from  camera, 1 frames/s',
@@ -84,7 +89,7 @@ test('status, dashboard and metrics show the senders and listeners of each multi
     from: ['camera, 25000 frames/s'],
     to: ['host1 (02:00:00:00:00:02)', 'host2'],
   });
-  const text = await metricsText(multicastMetrics, report);
+  const text = await renderMetrics(multicastMetrics, report);
   assert.match(text, /^weave_multicast_groups 1$/m);
   assert.match(text, /^weave_multicast_flooded_hosts 1$/m);
   const copies = `weave_multicast_copies_total{workload="camera",group="${GROUP}"} 200`;
@@ -92,10 +97,13 @@ test('status, dashboard and metrics show the senders and listeners of each multi
 });
 
 test('weave doctor names the workload, group and rate when multicast frames are dropped', () => {
-  const lossesIn = (changed: Partial<GroupStream>, dropped?: ReportPorts['Dropped']) => {
+  const lossesIn = (
+    changed: Partial<MulticastStreamStats>,
+    dropped?: ReportPortSecurity['Dropped'],
+  ) => {
     const slower = stream({ group: '239.255.0.1', framesPerSecond: 2 });
-    const report = buildReport(input(reportInput([stream(changed), slower], dropped)));
-    const findings = aboutMulticast(report);
+    const report = buildReport(sampleReportInput(reportInput([stream(changed), slower], dropped)));
+    const findings = multicastFindings(report);
     return findings.filter(({ about }) => about === 'camera').map(({ text }) => text);
   };
   const sends = 'sends 25000 frames per second to 239.1.2.3';

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isDeclared, parseDeclarations } from '../../runner/declarations.js';
-import { selectFiles, toolsOf } from '../../runner/plan.js';
+import { declaredTools, selectFiles } from '../../runner/plan.js';
 import { GROUPS, parseRunOptions } from '../../runner/run-options.js';
 import { TOOLS } from '../../runner/tools.js';
 import { requireAegis, requireTool } from '../../support/requirements.js';
@@ -32,12 +32,12 @@ test('the short suite and the rest together contain every file exactly once', ()
 });
 
 test('every declaration is valid, and every tool is declared by some file', () => {
-  assert.deepEqual(toolsOf(filesOf(...GROUPS)), Object.keys(TOOLS).sort());
+  assert.deepEqual(declaredTools(filesOf(...GROUPS)), Object.keys(TOOLS).sort());
 });
 
 test('a partial run needs only the tools of its own files', () => {
-  assert.deepEqual(toolsOf(filesOf('unit', '--only', 'gob')), []);
-  assert.deepEqual(toolsOf(filesOf('unit', '--only', 'completion')), ['fish', 'zsh']);
+  assert.deepEqual(declaredTools(filesOf('unit', '--only', 'gob')), []);
+  assert.deepEqual(declaredTools(filesOf('unit', '--only', 'completion')), ['fish', 'zsh']);
 });
 
 test('a test that requires an undeclared tool fails instead of being skipped', () => {

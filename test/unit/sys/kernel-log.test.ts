@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { test } from 'node:test';
-import { KernelLog, kernelText } from '../../../sys/kernel-log.js';
+import { KernelLog, parseKernelLogRecord } from '../../../sys/kernel-log.js';
 
 test('kernel log records written by user space are ignored', () => {
   const text = 'random: crng reseeded due to virtual machine fork';
-  assert.equal(kernelText(`5,1234,39394339,-;${text}\n`), text);
-  assert.equal(kernelText(`6,1,2,-,caller=T1;${text}\n SUBSYSTEM=usb\n`), text);
-  assert.equal(kernelText(`13,1234,39394339,-;${text}\n`), null);
-  assert.equal(kernelText('6,1,2,-;a;b\n'), 'a;b');
-  assert.equal(kernelText(''), null);
+  assert.equal(parseKernelLogRecord(`5,1234,39394339,-;${text}\n`), text);
+  assert.equal(parseKernelLogRecord(`6,1,2,-,caller=T1;${text}\n SUBSYSTEM=usb\n`), text);
+  assert.equal(parseKernelLogRecord(`13,1234,39394339,-;${text}\n`), null);
+  assert.equal(parseKernelLogRecord('6,1,2,-;a;b\n'), 'a;b');
+  assert.equal(parseKernelLogRecord(''), null);
 });
 
 test('the kernel log reader starts at the end of the log and never blocks', (t) => {

@@ -31,7 +31,7 @@ export function sysctl(name: string, key: string, value: string): void {
 }
 
 /** Connects two namespaces with a veth pair. Each end gets a name and, optionally, an address. */
-export function cable(
+export function addVethPair(
   a: TestNetns,
   aName: string,
   aCidr: string | null,

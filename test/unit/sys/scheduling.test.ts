@@ -9,18 +9,18 @@ import { getPriority } from 'node:os';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { Worker } from 'node:worker_threads';
-import { askShortTurns, turnNanoseconds } from '../../../sys/scheduling.js';
+import { requestShortTimeSlice, timeSliceNanoseconds } from '../../../sys/scheduling.js';
 import { requireRealRoot } from '../../support/requirements.js';
 
 const SLICE_NS = 150_000;
 
 test('requesting a short time slice affects only the calling thread', async (t) => {
-  const before = turnNanoseconds();
+  const before = timeSliceNanoseconds();
   const module = new URL('../../../sys/scheduling.js', import.meta.url).href;
   const source = `
     const { parentPort } = require('node:worker_threads');
-    import(${JSON.stringify(module)}).then(({ askShortTurns, turnNanoseconds }) => {
-      parentPort.postMessage([askShortTurns(${SLICE_NS}), turnNanoseconds()]);
+    import(${JSON.stringify(module)}).then(({ requestShortTimeSlice, timeSliceNanoseconds }) => {
+      parentPort.postMessage([requestShortTimeSlice(${SLICE_NS}), timeSliceNanoseconds()]);
     });`;
   const worker = new Worker(source, { eval: true });
   const [accepted, turn] = await new Promise<[boolean, number]>((resolve, reject) => {
@@ -28,7 +28,7 @@ test('requesting a short time slice affects only the calling thread', async (t) 
     worker.once('error', reject);
   });
   await worker.terminate();
-  assert.equal(turnNanoseconds(), before);
+  assert.equal(timeSliceNanoseconds(), before);
   if (!accepted || before === 0) {
     t.skip('this kernel has no turns of a length to ask for (before 6.12)');
     return;
@@ -37,10 +37,10 @@ test('requesting a short time slice affects only the calling thread', async (t) 
 });
 
 test('a time slice below the kernel minimum is rejected or clamped', () => {
-  const before = turnNanoseconds();
-  askShortTurns(1);
-  assert.ok(turnNanoseconds() === before || turnNanoseconds() >= 100_000);
-  askShortTurns(Math.max(before, 100_000));
+  const before = timeSliceNanoseconds();
+  requestShortTimeSlice(1);
+  assert.ok(timeSliceNanoseconds() === before || timeSliceNanoseconds() >= 100_000);
+  requestShortTimeSlice(Math.max(before, 100_000));
 });
 
 test('changing the nice value affects only the calling thread', async () => {
@@ -49,8 +49,8 @@ test('changing the nice value affects only the calling thread', async () => {
   const source = `
     const { parentPort } = require('node:worker_threads');
     const { getPriority } = require('node:os');
-    import(${JSON.stringify(module)}).then(({ preferThisThread }) => {
-      parentPort.postMessage([preferThisThread(${before + 3}), getPriority()]);
+    import(${JSON.stringify(module)}).then(({ setThreadNice }) => {
+      parentPort.postMessage([setThreadNice(${before + 3}), getPriority()]);
     });`;
   const worker = new Worker(source, { eval: true });
   const answer = await new Promise((resolve, reject) => {
@@ -71,10 +71,10 @@ test('the autogroup nice value is changed only if the process is the session lea
   const module = new URL('../../../sys/scheduling.js', import.meta.url).href;
   const source = `
     import { readFileSync } from 'node:fs';
-    import { preferThisSession } from ${JSON.stringify(module)};
+    import { setAutogroupNice } from ${JSON.stringify(module)};
     const nice = () => readFileSync('/proc/self/autogroup', 'utf8').trim().split(' nice ')[1];
     const before = nice();
-    console.log(preferThisSession(-7), before === nice(), nice());`;
+    console.log(setAutogroupNice(-7), before === nice(), nice());`;
   const run = async (detached: boolean): Promise<string> => {
     const argv = ['--input-type=module', '-e', source];
     const child = spawn(process.execPath, argv, { detached, stdio: ['ignore', 'pipe', 'inherit'] });

@@ -3,20 +3,24 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Report, ReportDns } from '../../../api/report.js';
 import { parseCidr, parseIpv4 } from '../../../core/ipv4.js';
-import { metricsText } from '../../../core/metrics.js';
+import { renderMetrics } from '../../../core/metrics.js';
 import { parsePeerName } from '../../../core/peer-name.js';
 import { DnsCounters } from '../../../dns/dns-counters.js';
 import type { IpamStatus } from '../../../ipam/interfaces.js';
 import { buildReport } from '../../../router/report/report.js';
 import { ipamMetrics } from '../../../workloads/addresses/metrics.js';
-import { reviewAddresses } from '../../../workloads/addresses/warnings.js';
+import { updateIpamWarnings } from '../../../workloads/addresses/warnings.js';
 import { dnsMetrics } from '../../../workloads/names/metrics.js';
 import type { DnsReportInput } from '../../../workloads/names/report.js';
-import { reviewNames } from '../../../workloads/names/warnings.js';
-import { ownAddress, type WorkloadsStatus, workloadsReport } from '../../../workloads/report.js';
+import { updateDnsWarnings } from '../../../workloads/names/warnings.js';
+import {
+  describeHostAddress,
+  type WorkloadsStatus,
+  workloadsReport,
+} from '../../../workloads/report.js';
 import { newHealth } from '../../support/env.js';
 import { loadVectors } from '../../support/vectors.js';
-import { input, one } from '../router/report/report-rig.js';
+import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.js';
 
 function reportOf(changed: Partial<WorkloadsStatus>): Report {
   const disabled = {
@@ -24,13 +28,15 @@ function reportOf(changed: Partial<WorkloadsStatus>): Report {
     dns: null,
     dhcp: null,
     hosts: [],
-    ownAddress: ownAddress([], null),
+    ownAddress: describeHostAddress([], null),
   };
-  return buildReport(input({ sections: [workloadsReport({ ...disabled, ...changed })] }));
+  return buildReport(
+    sampleReportInput({ sections: [workloadsReport({ ...disabled, ...changed })] }),
+  );
 }
 
 const metrics = (changed: Partial<WorkloadsStatus>, parts: Partial<Report> = {}): Promise<string> =>
-  metricsText([...ipamMetrics, ...dnsMetrics], { ...reportOf(changed), ...parts });
+  renderMetrics([...ipamMetrics, ...dnsMetrics], { ...reportOf(changed), ...parts });
 
 /** Reconstructs the name service state that would produce the given report. */
 function dnsInput(dns: ReportDns): DnsReportInput {
@@ -110,7 +116,7 @@ const ipamStatus: IpamStatus = {
     {
       token: parseIpv4('10.32.0.0'),
       size: 128,
-      peer: one,
+      peer: HOST1_PEER,
       nickname: 'host\u00071',
       known: true,
       version: 4,
@@ -118,12 +124,12 @@ const ipamStatus: IpamStatus = {
   ],
   owners: [
     {
-      peer: one,
+      peer: HOST1_PEER,
       nickname: 'host1',
       addresses: 128,
       free: 125,
       reachable: false,
-      isExcused: false,
+      isAbsenceExpected: false,
       unreachableMs: 90_400,
     },
   ],
@@ -133,18 +139,20 @@ const ipamStatus: IpamStatus = {
     {
       start: parseIpv4('10.32.0.128'),
       end: parseIpv4('10.32.0.160'),
-      ours: one,
-      theirs: one,
+      ours: HOST1_PEER,
+      theirs: HOST1_PEER,
       sinceMs: 5_000,
       reason: 'two peers own it',
     },
   ],
-  stranded: [{ ident: 'c4', cidr: parseCidr('10.32.0.200/24'), owner: one }],
-  strangers: [],
-  duplicates: [{ cidr: parseCidr('10.32.0.200/24'), ident: 'c4', peer: one, peerIdent: 'd4' }],
+  stranded: [{ ident: 'c4', cidr: parseCidr('10.32.0.200/24'), owner: HOST1_PEER }],
+  unmanaged: [],
+  duplicates: [
+    { cidr: parseCidr('10.32.0.200/24'), ident: 'c4', peer: HOST1_PEER, peerIdent: 'd4' },
+  ],
   moved: [],
   conflict: null,
-  held: 'isolated',
+  pauseReason: 'isolated',
 };
 
 test('allocator status appears in the report, warnings and metrics', async () => {
@@ -180,7 +188,7 @@ test('allocator status appears in the report, warnings and metrics', async () =>
   assert.equal(WeaveNet?.Ipam?.Owners[0]?.UnreachableSeconds, 90);
   assert.equal(WeaveNet?.Ipam?.Conflicts[0]?.Size, 32);
   const health = newHealth();
-  reviewAddresses(health, ipam);
+  updateIpamWarnings(health, ipam);
   assert.match(
     health.all.join('\n'),
     /disk full.*\ntwo peers own it\n10\.32\.0\.200 is in use twice; detach one/,
@@ -206,7 +214,7 @@ test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnin
   const dns = dnsInput({ Domain: 'weave.local.', Upstream: [], Address: '', TTL: 1, Entries: [] });
   const health = newHealth();
   const warningsOf = (names: DnsReportInput): readonly string[] => {
-    reviewNames(health, names);
+    updateDnsWarnings(health, names);
     return health.all;
   };
   assert.deepEqual(warningsOf(dns), []);

@@ -4,11 +4,15 @@
  * addresses.
  */
 import assert from 'node:assert/strict';
-import { renderAll, renderChange, TABLES } from '../../../../policy/compiler/render.js';
+import {
+  NPC_TABLES,
+  renderRuleset,
+  renderRulesetChange,
+} from '../../../../policy/compiler/render.js';
 import type { Ruleset } from '../../../../policy/compiler/ruleset.js';
 import type { Lab } from '../../lab/lab.js';
 import { runSync } from '../../shell.js';
-import { holdFor, patient } from '../../wait.js';
+import { generousTimeoutMs, holdFor } from '../../wait.js';
 import { PodAgent } from './agent.js';
 
 const DEADLINE_MS = 60_000;
@@ -18,7 +22,7 @@ const GATEWAY = '10.32.0.1';
 /** Ports on and around the boundaries of the port ranges that the test policies use. */
 const PROBED_PORTS = [79, 80, 81, 85, 90, 91];
 
-export interface Try {
+export interface ConnectionAttempt {
   readonly from: string;
   readonly to: string;
   readonly protocol: string;
@@ -59,7 +63,7 @@ export class PolicyBridges {
     ]);
     this.#startAgent(['203.0.113.1'], first);
     if (second === undefined) return;
-    lab.cable({ netns: first, device: 'other' }, { netns: second, device: 'other' }, 1500);
+    lab.addVethPair({ netns: first, device: 'other' }, { netns: second, device: 'other' }, 1500);
     for (const node of this.#nodes) lab.ip(node, ['link set other master weave']);
   }
 
@@ -106,9 +110,9 @@ export class PolicyBridges {
   /**
    * Applies a ruleset as the controller does: in full the first time, and incrementally afterwards.
    */
-  lay(node: number, ruleset: Ruleset): void {
+  applyRuleset(node: number, ruleset: Ruleset): void {
     const old = this.#applied.get(node);
-    this.nft(node, old === undefined ? renderAll(ruleset) : renderChange(old, ruleset));
+    this.nft(node, old === undefined ? renderRuleset(ruleset) : renderRulesetChange(old, ruleset));
     this.#applied.set(node, ruleset);
   }
 
@@ -118,7 +122,7 @@ export class PolicyBridges {
    */
   differences(node: number, ruleset: Ruleset): string[] {
     this.#fresh ??= this.lab.addNetns('fresh');
-    this.lab.nft(this.#fresh, renderAll(ruleset));
+    this.lab.nft(this.#fresh, renderRuleset(ruleset));
     const [actual, expected] = [
       listChainsAndSets(this.netnsOf(node)),
       listChainsAndSets(this.#fresh),
@@ -129,11 +133,11 @@ export class PolicyBridges {
   /**
    * Runs all connection attempts concurrently, and returns a description of each unexpected result.
    */
-  async attempt(tries: readonly Try[]): Promise<string[]> {
+  async attempt(tries: readonly ConnectionAttempt[]): Promise<string[]> {
     const trials = tries.map((one) => ({ ...one, id: ++this.#lastId }));
     const ofAgent = (agent: PodAgent) =>
       trials.filter(({ from }) => this.#agentOf.get(from) === agent);
-    const limitMs = patient(DEADLINE_MS);
+    const limitMs = generousTimeoutMs(DEADLINE_MS);
     await Promise.all(this.#agents.map((agent) => agent.ask('begin', ofAgent(agent), limitMs)));
     await holdFor(SETTLE_MS);
     const ids = await Promise.all(this.#agents.map((agent) => agent.ask('finish')));
@@ -181,7 +185,7 @@ export class PolicyBridges {
     const label = ip.replaceAll('.', '-');
     const netns = this.lab.addNetns(label);
     const device = `v${label}`.slice(0, 15);
-    this.lab.cable({ netns: node, device }, { netns, device: 'eth0' }, 1500);
+    this.lab.addVethPair({ netns: node, device }, { netns, device: 'eth0' }, 1500);
     this.lab.ip(node, [`link set ${device} master ${bridge}`]);
     this.lab.ip(netns, [`addr add ${address} dev eth0`, `route add default via ${gateway}`]);
     return netns;
@@ -198,7 +202,7 @@ export class PolicyBridges {
 function listChainsAndSets(netns: string): ReadonlySet<string> {
   const listing = runSync(['ip', 'netns', 'exec', netns, 'nft', '-s', 'list', 'ruleset']);
   const tables = listing.split(/^(?=table )/m).filter((text) => {
-    return TABLES.some(({ family, name }) => text.startsWith(`table ${family} ${name} {`));
+    return NPC_TABLES.some(({ family, name }) => text.startsWith(`table ${family} ${name} {`));
   });
   return new Set(
     tables.flatMap((table) => {

@@ -5,9 +5,9 @@
  */
 
 import {
+  type AddressPair,
   arp,
   BROADCAST,
-  type Ends,
   EtherType,
   echo,
   ethernet,
@@ -20,7 +20,7 @@ import {
 } from '../../traffic/frames.js';
 import { SeededNumbers } from '../../traffic/garbage.js';
 import { holdFor, waitFor } from '../../wait.js';
-import type { PolicyRouters, StagePod } from './routers.js';
+import type { PolicyRouters, TestPod } from './routers.js';
 
 const BATCH = 250;
 const ARRIVAL_LIMIT_MS = 20_000;
@@ -36,8 +36,8 @@ interface SearchResult {
 }
 
 interface Pair {
-  readonly from: StagePod;
-  readonly to: StagePod;
+  readonly from: TestPod;
+  readonly to: TestPod;
   readonly isDenied: boolean;
 }
 
@@ -45,7 +45,7 @@ interface Pair {
  * Sends `frames` random frames in total, spread across all pod pairs, and reports any policy
  * violations.
  */
-export async function searchWays(
+export async function fuzzPolicyBypass(
   fixture: PolicyRouters,
   { frames, seed }: { readonly frames: number; readonly seed: number },
   onProgress: (line: string) => void = () => {},
@@ -109,12 +109,12 @@ export async function searchWays(
  * isolated for egress, and otherwise only the victims.
  */
 const closedTo = (
-  from: StagePod,
-  all: readonly StagePod[],
-  victims: readonly StagePod[],
-): readonly StagePod[] => (from.name === 'silent' ? all.filter((pod) => pod !== from) : victims);
+  from: TestPod,
+  all: readonly TestPod[],
+  victims: readonly TestPod[],
+): readonly TestPod[] => (from.name === 'silent' ? all.filter((pod) => pod !== from) : victims);
 
-const describe = (what: string, from: StagePod, to: StagePod, bytes: Buffer): string =>
+const describe = (what: string, from: TestPod, to: TestPod, bytes: Buffer): string =>
   `${what}: ${from.name} > ${to.name} ${bytes.toString('hex')}`;
 
 interface RandomFrame {
@@ -124,10 +124,10 @@ interface RandomFrame {
 }
 
 interface FrameContext {
-  readonly from: StagePod;
-  readonly to: StagePod;
+  readonly from: TestPod;
+  readonly to: TestPod;
   /** Pods whose addresses may be spoofed. */
-  readonly others: readonly StagePod[];
+  readonly others: readonly TestPod[];
   /** MAC address of the bridge, which is the next hop for routed packets. */
   readonly gatewayMac: string;
 }
@@ -183,7 +183,7 @@ class RandomFrames {
     return Buffer.from(Array.from({ length: count }, () => this.#random.below(256)));
   }
 
-  #plain(ips: Ends, isIpv6: boolean, mark: number): Buffer {
+  #plain(ips: AddressPair, isIpv6: boolean, mark: number): Buffer {
     const ports = [1024 + this.#random.below(60_000), 1 + this.#random.below(65_000)] as const;
     const data = marked(mark);
     const [protocol, packet] = this.#pick([
@@ -194,7 +194,7 @@ class RandomFrames {
     return isIpv6 ? ipv6(ips, protocol, packet) : ipv4(ips, protocol, packet);
   }
 
-  #macs({ from, to, others, gatewayMac }: FrameContext): Ends {
+  #macs({ from, to, others, gatewayMac }: FrameContext): AddressPair {
     const group = this.#bytes(6);
     group[0] = (group[0] ?? 0) | 1;
     const text = (bytes: Buffer): string => bytes.toString('hex').replace(/..(?!$)/g, '$&:');
@@ -233,7 +233,7 @@ class RandomFrames {
   }
 
   /** Returns a random IP payload: a transport segment or an encapsulated packet. */
-  #inner(ips: Ends, context: FrameContext, mark: number): [protocol: number, bytes: Buffer] {
+  #inner(ips: AddressPair, context: FrameContext, mark: number): [protocol: number, bytes: Buffer] {
     const data = Buffer.concat([marked(mark), this.#bytes(this.#random.below(40))]);
     const isIpv6 = ips.to.includes(':');
     const ports = [this.#random.below(65_536), this.#random.below(65_536)] as const;

@@ -25,7 +25,7 @@ const RANGE = ['--ipalloc-range', '10.36.0.0/16', '--ipalloc-default-subnet', '1
 const NAMESPACE = 'shop';
 
 /** A running test pod and the agents inside it. */
-export interface StagePod {
+export interface TestPod {
   readonly name: string;
   readonly node: number;
   readonly pod: Pod;
@@ -118,9 +118,9 @@ export class PolicyRouters {
    * Waits until UDP traffic between two pods is allowed or denied on each port as `ports`
    * specifies.
    */
-  async becomes(
-    from: StagePod,
-    to: StagePod,
+  async waitForReachability(
+    from: TestPod,
+    to: TestPod,
     ports: Readonly<Record<number, boolean>>,
   ): Promise<void> {
     let found: Record<number, boolean> = {};
@@ -148,7 +148,7 @@ export class PolicyRouters {
   /**
    * Attaches a pod through CNI and starts its agents, without registering it with the API server.
    */
-  async attach(name: string, node: number): Promise<StagePod> {
+  async attach(name: string, node: number): Promise<TestPod> {
     const { pod, ip, mac } = await this.attachOnly(name, node);
     const raw = new PodAgent(this.lab, pod.netns, { device: 'eth0' });
     const plain = new PodAgent(this.lab, pod.netns, { isUnprivileged: true });
@@ -157,7 +157,7 @@ export class PolicyRouters {
   }
 
   /** Attaches a pod through CNI without starting agents in it. */
-  async attachOnly(name: string, node: number): Promise<Pick<StagePod, 'pod' | 'ip' | 'mac'>> {
+  async attachOnly(name: string, node: number): Promise<Pick<TestPod, 'pod' | 'ip' | 'mac'>> {
     const runtime = this.#runtimes[node] as CniRuntime;
     const pod = runtime.pod(name);
     const args = [`K8S_POD_NAMESPACE=${NAMESPACE}`, `K8S_POD_NAME=${name}`, 'IgnoreUnknown=1'];
@@ -168,12 +168,12 @@ export class PolicyRouters {
     return { pod, ip: addressOf(answer.result), mac };
   }
 
-  async detachOnly({ pod }: Pick<StagePod, 'pod'>, node: number): Promise<void> {
+  async detachOnly({ pod }: Pick<TestPod, 'pod'>, node: number): Promise<void> {
     await (this.#runtimes[node] as CniRuntime).ok('DEL', pod);
   }
 
   /** Registers a pod with the API server, attaches it and publishes its IP address. */
-  async addPod(name: string, node: number): Promise<StagePod> {
+  async addPod(name: string, node: number): Promise<TestPod> {
     this.put('pods', this.podObject(name, node, ''));
     const pod = await this.attach(name, node);
     this.put('pods', this.podObject(name, node, pod.ip));

@@ -2,11 +2,12 @@
 import assert from 'node:assert/strict';
 import fc from 'fast-check';
 import { type Ip, parseIp } from '../../../../core/ip.js';
-import { Cluster } from '../../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../../policy/compiler/cluster.js';
 import type { Pod, Protocol } from '../../../../policy/compiler/objects.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import { loadVectors } from '../../vectors.js';
 import {
+  type ClusterModel,
   type Labels,
   NAMESPACES,
   type PeerText,
@@ -14,7 +15,6 @@ import {
   type PolicyText,
   type PortText,
   type SelectorText,
-  type World,
 } from './specification.js';
 
 interface CasePod {
@@ -72,7 +72,7 @@ const podOf = (pod: CasePod, nodeOf: NodeOf): Pod =>
 
 const namespaceOf = (raw: unknown) => value(parseNamespace({ metadata: raw }));
 
-function change(cluster: Cluster, op: string, object: unknown, nodeOf: NodeOf): void {
+function change(cluster: ClusterState, op: string, object: unknown, nodeOf: NodeOf): void {
   const isDelete = op.startsWith('delete');
   if (op.endsWith('Pod')) {
     const pod = podOf(object as CasePod, nodeOf);
@@ -85,8 +85,8 @@ function change(cluster: Cluster, op: string, object: unknown, nodeOf: NodeOf): 
   } else cluster.set('policies', value(parsePolicy(object)));
 }
 
-export function clusterOf(one: Case, nodeOf: NodeOf): Cluster {
-  const cluster = new Cluster();
+export function clusterOf(one: Case, nodeOf: NodeOf): ClusterState {
+  const cluster = new ClusterState();
   cluster.replaceAll('namespaces', one.namespaces.map(namespaceOf));
   cluster.replaceAll(
     'pods',
@@ -133,7 +133,7 @@ export const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
 export const PORTS = [80, 81, 85, 90] as const;
 
 /** The addresses and CIDRs to use when generating a cluster. */
-export interface Places {
+export interface AddressPlan {
   /** The addresses of each pod. */
   readonly ips: readonly (readonly string[])[];
   readonly ranges: readonly string[];
@@ -198,7 +198,7 @@ function policyOf(ranges: fc.Arbitrary<string>): fc.Arbitrary<PolicyText> {
   );
 }
 
-export function worldOf(places: Places): fc.Arbitrary<World> {
+export function arbitraryClusterModel(places: AddressPlan): fc.Arbitrary<ClusterModel> {
   const ranges = fc.constantFrom(...places.ranges);
   return fc.record({
     namespaceLabels: fc.array(labels, { minLength: 3, maxLength: 3 }),
@@ -220,8 +220,8 @@ export function worldOf(places: Places): fc.Arbitrary<World> {
 }
 
 /** Builds a `Cluster` from a generated model. `nodeOf` maps a pod's index to its node name. */
-export function clusterFor(world: World, nodeOf: (index: number) => string): Cluster {
-  const cluster = new Cluster();
+export function clusterFor(world: ClusterModel, nodeOf: (index: number) => string): ClusterState {
+  const cluster = new ClusterState();
   for (const [index, name] of NAMESPACES.entries()) {
     cluster.set('namespaces', namespaceOf({ name, labels: world.namespaceLabels[index] }));
   }

@@ -35,7 +35,7 @@ export interface PodText {
   web: number;
 }
 
-export interface World {
+export interface ClusterModel {
   /** Labels of each namespace, in the order of NAMESPACES. */
   namespaceLabels: Labels[];
   pods: PodText[];
@@ -44,7 +44,7 @@ export interface World {
 
 export const NAMESPACES = ['a', 'b', 'c'];
 
-export interface Trip {
+export interface ModelConnection {
   from: string;
   to: string;
   protocol: string;
@@ -54,7 +54,7 @@ export interface Trip {
 /**
  * Returns whether the policies allow a new connection, regardless of which nodes the pods run on.
  */
-export function allowed(world: World, trip: Trip): boolean {
+export function allowed(world: ClusterModel, trip: ModelConnection): boolean {
   return (['Ingress', 'Egress'] as const).every((direction) => {
     const subject = podAt(world, direction === 'Ingress' ? trip.to : trip.from);
     return subject === undefined || allowedOneWay(world, direction, subject, trip);
@@ -63,7 +63,12 @@ export function allowed(world: World, trip: Trip): boolean {
 
 type Direction = 'Ingress' | 'Egress';
 
-function allowedOneWay(world: World, direction: Direction, subject: PodText, trip: Trip): boolean {
+function allowedOneWay(
+  world: ClusterModel,
+  direction: Direction,
+  subject: PodText,
+  trip: ModelConnection,
+): boolean {
   const other = direction === 'Ingress' ? trip.from : trip.to;
   let isIsolated = false;
   let isAllowed = false;
@@ -85,7 +90,7 @@ function allowedOneWay(world: World, direction: Direction, subject: PodText, tri
   return !isIsolated || isAllowed;
 }
 
-function peerFits(world: World, policy: PolicyText, peer: PeerText, ip: string): boolean {
+function peerFits(world: ClusterModel, policy: PolicyText, peer: PeerText, ip: string): boolean {
   if (peer.ipBlock !== undefined) {
     const { cidr, except = [] } = peer.ipBlock;
     return inRange(cidr, ip) && !except.some((range) => inRange(range, ip));
@@ -99,20 +104,21 @@ function peerFits(world: World, policy: PolicyText, peer: PeerText, ip: string):
   return fits && selected(peer.podSelector ?? {}, pod.labels);
 }
 
-function portFits(world: World, port: PortText, trip: Trip): boolean {
+function portFits(world: ClusterModel, port: PortText, trip: ModelConnection): boolean {
   if ((port.protocol ?? 'TCP') !== trip.protocol) return false;
   if (port.port === undefined) return true;
   if (typeof port.port === 'string') return port.port === 'web' && isWeb(world, trip);
   return trip.port >= port.port && trip.port <= (port.endPort ?? port.port);
 }
 
-const podAt = ({ pods }: World, ip: string): PodText | undefined =>
+const podAt = ({ pods }: ClusterModel, ip: string): PodText | undefined =>
   pods.find((pod) => pod.ips.includes(ip) && !pod.finished);
 
-const namespaceLabels = (world: World, pod: PodText): Labels =>
+const namespaceLabels = (world: ClusterModel, pod: PodText): Labels =>
   world.namespaceLabels[NAMESPACES.indexOf(pod.namespace)] ?? {};
 
-const isWeb = (world: World, { to, port }: Trip): boolean => podAt(world, to)?.web === port;
+const isWeb = (world: ClusterModel, { to, port }: ModelConnection): boolean =>
+  podAt(world, to)?.web === port;
 
 function selected(selector: SelectorText, labels: Labels): boolean {
   for (const [key, wanted] of Object.entries(selector.matchLabels ?? {})) {

@@ -6,9 +6,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { concatBytes, fromHex, toHex, utf8 } from '../../../../core/bytes.js';
 import {
+  computeHostId,
   formatFingerprint,
   HostKey,
-  hostIdOf,
   isSignedBy,
 } from '../../../../core/crypto/host-key.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
@@ -57,9 +57,9 @@ test('signature verification rejects low-order public keys', () => {
 test('a host ID is derived from both the public key and the peer name', () => {
   const { publicKey } = new HostKey(SEED);
   const [name, other] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parsePeerName);
-  const id = hostIdOf(name as never, publicKey);
+  const id = computeHostId(name as never, publicKey);
   assert.equal(id.length, 16);
-  assert.notEqual(toHex(id), toHex(hostIdOf(other as never, publicKey)));
+  assert.notEqual(toHex(id), toHex(computeHostId(other as never, publicKey)));
   assert.match(formatFingerprint(id), /^[a-z2-7]{5}(-[a-z2-7]{5}){3}$/);
   assert.equal(formatFingerprint(new Uint8Array(16)), 'aaaaa-aaaaa-aaaaa-aaaaa');
 });

@@ -10,9 +10,9 @@ import { fromHex, toHex } from '../../../../core/bytes.js';
 import {
   KEM_CIPHERTEXT_BYTES,
   KEM_PUBLIC_KEY_BYTES,
+  kemDecapsulate,
+  kemEncapsulate,
   kemKeyPair,
-  kemOpen,
-  kemSeal,
 } from '../../../../core/crypto/ml-kem.js';
 import type { Random } from '../../../../core/random.js';
 
@@ -49,9 +49,9 @@ test('ML-KEM encapsulation, decapsulation and implicit rejection match the CCTV 
   const hash = createHash('shake128', { outputLength: 32 });
   for (let round = 0; round < ROUNDS; round++) {
     const { publicKey, secretKey } = kemKeyPair(random);
-    const { secret, ciphertext } = kemSeal(publicKey, random);
-    assert.deepEqual(kemOpen(ciphertext, secretKey), secret);
-    const wrong = kemOpen(random.bytes(KEM_CIPHERTEXT_BYTES), secretKey);
+    const { secret, ciphertext } = kemEncapsulate(publicKey, random);
+    assert.deepEqual(kemDecapsulate(ciphertext, secretKey), secret);
+    const wrong = kemDecapsulate(random.bytes(KEM_CIPHERTEXT_BYTES), secretKey);
     hash.update(publicKey).update(ciphertext).update(secret).update(wrong);
   }
   assert.equal(hash.digest('hex'), ACCUMULATED);
@@ -60,9 +60,9 @@ test('ML-KEM encapsulation, decapsulation and implicit rejection match the CCTV 
 test('ML-KEM rejects malformed public keys and ciphertexts', () => {
   const random = randomFrom(new Uint8Array(1000));
   for (const key of [new Uint8Array(10), new Uint8Array(KEM_PUBLIC_KEY_BYTES).fill(0xff)]) {
-    assert.throws(() => kemSeal(key, random), { code: 'kem-key-invalid' });
+    assert.throws(() => kemEncapsulate(key, random), { code: 'kem-key-invalid' });
   }
   const { secretKey } = kemKeyPair(random);
   const short = new Uint8Array(KEM_CIPHERTEXT_BYTES - 1);
-  assert.throws(() => kemOpen(short, secretKey), { code: 'kem-ciphertext-invalid' });
+  assert.throws(() => kemDecapsulate(short, secretKey), { code: 'kem-ciphertext-invalid' });
 });

@@ -9,12 +9,12 @@ import { fromHex, toHex, utf8 } from '../../../../core/bytes.js';
 import { AgreementKey } from '../../../../core/crypto/agreement-key.js';
 import {
   KeyPurpose,
-  MEET,
+  KK_PATTERN,
   type MessageCipher,
   NoiseHandshake,
   type NoiseOptions,
-  type Pattern,
-  RENEW,
+  type NoisePattern,
+  XX_PATTERN,
 } from '../../../../core/crypto/noise.js';
 import { DecodeError } from '../../../../core/errors.js';
 import { systemRandom } from '../../../../sys/random.js';
@@ -55,7 +55,7 @@ const MESSAGES: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** Returns the handshake pattern for a Noise protocol name, with its PSK modifiers applied. */
-function parsePattern(protocol: string): Pattern {
+function parsePattern(protocol: string): NoisePattern {
   const [, name = ''] = /^Noise_(.*)_ChaChaPoly_SHA256$/.exec(protocol) ?? [];
   const [, base = '', modifiers = ''] = /^([NKX1]+)(.*)_25519$/.exec(name) ?? [];
   const messages = [...(MESSAGES[base] as readonly string[])];
@@ -74,8 +74,8 @@ function createHandshake(vector: Vector, initiator: boolean): NoiseHandshake {
   return new NoiseHandshake(parsePattern(vector.protocol_name), {
     initiator,
     prologue: fromHex(given('prologue') ?? ''),
-    ...(own !== undefined && { own: new AgreementKey(fromHex(own)) }),
-    ...(theirs !== undefined && { theirs: fromHex(theirs) }),
+    ...(own !== undefined && { localStatic: new AgreementKey(fromHex(own)) }),
+    ...(theirs !== undefined && { remoteStatic: fromHex(theirs) }),
     ...(psks !== undefined && { psks: psks.map(fromHex) }),
     random: { ...systemRandom, bytes: () => fromHex(given('ephemeral') ?? '') },
   });
@@ -88,7 +88,7 @@ test('Noise handshake and transport messages match test vectors from other imple
     let ciphers: { sealer: MessageCipher; opener: MessageCipher }[] = [];
     vector.messages.forEach(({ payload, ciphertext }, turn) => {
       const [from, to] = [turn % 2, 1 - (turn % 2)] as [0 | 1, 0 | 1];
-      if (!ends[0].isOver) {
+      if (!ends[0].isComplete) {
         const message = ends[from].write(fromHex(payload));
         assert.equal(toHex(message), ciphertext, `${what}, message ${turn}`);
         assert.equal(toHex(ends[to].read(message)), payload);
@@ -104,7 +104,7 @@ test('Noise handshake and transport messages match test vectors from other imple
   }
 });
 
-for (const [name, pattern] of Object.entries({ MEET, RENEW })) {
+for (const [name, pattern] of Object.entries({ MEET: XX_PATTERN, RENEW: KK_PATTERN })) {
   test(`the ${name} handshake produces the same bytes as an independent Noise implementation`, () => {
     const { prologue, payloads, random_fills: fills } = ours;
     const fill = (value: unknown, bytes = 32): Uint8Array =>
@@ -117,9 +117,9 @@ for (const [name, pattern] of Object.entries({ MEET, RENEW })) {
       return new NoiseHandshake(pattern, {
         initiator: side === 0,
         prologue: fromHex(prologue),
-        own: statics[side],
+        localStatic: statics[side],
         ...(pattern.knowsKeys
-          ? { theirs: statics[1 - side]?.publicKey as Uint8Array }
+          ? { remoteStatic: statics[1 - side]?.publicKey as Uint8Array }
           : { psks: [fill(fills['psk'])] }),
         random: { ...systemRandom, bytes: (count) => fill(values.shift(), count) },
       });
@@ -142,8 +142,8 @@ const renew = (
   theirs: AgreementKey,
   prologue = PROLOGUE,
 ): NoiseHandshake => {
-  const keys = { own: own as AgreementKey, theirs: theirs.publicKey };
-  return new NoiseHandshake(RENEW, { initiator, prologue, ...keys, random: systemRandom });
+  const keys = { localStatic: own as AgreementKey, remoteStatic: theirs.publicKey };
+  return new NoiseHandshake(KK_PATTERN, { initiator, prologue, ...keys, random: systemRandom });
 };
 
 test('a Noise handshake still accepts the genuine message after rejecting forged ones', () => {
@@ -195,8 +195,13 @@ test('an attacker who steals the key of a host cannot impersonate other peers to
 
 test('a man in the middle who knows the PSK cannot hide its own static key', () => {
   const meet = (initiator: boolean, own: AgreementKey): NoiseHandshake => {
-    const options: NoiseOptions = { initiator, own, prologue: PROLOGUE, random: systemRandom };
-    return new NoiseHandshake(MEET, { ...options, psks: [new Uint8Array(32).fill(7)] });
+    const options: NoiseOptions = {
+      initiator,
+      localStatic: own,
+      prologue: PROLOGUE,
+      random: systemRandom,
+    };
+    return new NoiseHandshake(XX_PATTERN, { ...options, psks: [new Uint8Array(32).fill(7)] });
   };
   const [a, b, middle] = [newKey(), newKey(), newKey()];
   const [caller, called] = [meet(true, a), meet(false, b)];
@@ -209,7 +214,10 @@ test('a man in the middle who knows the PSK cannot hide its own static key', () 
     from.read(to.write());
     to.read(from.write());
   }
-  assert.deepEqual([caller.theirKey, called.theirKey], [middle.publicKey, middle.publicKey]);
+  assert.deepEqual(
+    [caller.remoteStaticKey, called.remoteStaticKey],
+    [middle.publicKey, middle.publicKey],
+  );
 });
 
 test('key agreement rejects low-order public keys', () => {

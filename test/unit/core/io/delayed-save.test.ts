@@ -24,7 +24,7 @@ function createFixture() {
   });
   const change = (): void => {
     disk.present++;
-    save.touch();
+    save.markChanged();
   };
   return { disk, save, change };
 }

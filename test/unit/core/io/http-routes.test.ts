@@ -6,10 +6,10 @@ import { type AddressInfo, connect } from 'node:net';
 import { test } from 'node:test';
 import { errorCode } from '../../../../core/errors.js';
 import {
-  answerRoutes,
+  createRequestListener,
   type HttpApplication,
   type HttpRoute,
-  send,
+  sendResponse,
 } from '../../../../core/io/http-routes.js';
 import { inject } from '../../../support/inject.js';
 import { waitFor } from '../../../support/wait.js';
@@ -17,23 +17,27 @@ import { waitFor } from '../../../support/wait.js';
 function application(routes: readonly HttpRoute[] = []) {
   const errors: string[] = [];
   const echo: HttpRoute['handle'] = ({ params, query, body }, response) =>
-    send(response, 200, 'text/plain', JSON.stringify([params, [...query], body]));
+    sendResponse(response, 200, 'text/plain', JSON.stringify([params, [...query], body]));
   const options: HttpApplication = {
     routes: [
       { method: 'GET', path: '/name/:host', handle: echo },
-      { method: 'GET', path: '/name/all', handle: (_, reply) => send(reply, 204, '', null) },
+      {
+        method: 'GET',
+        path: '/name/all',
+        handle: (_, reply) => sendResponse(reply, 204, '', null),
+      },
       { method: 'DELETE', path: '/name/:host/:ip', handle: echo },
       ...routes,
     ],
     maxBodyBytes: 100,
     parseBody: (text) => text,
-    onUnknown: (_path, isKnown, response) => send(response, isKnown ? 405 : 404, '', null),
+    onUnknown: (_path, isKnown, response) => sendResponse(response, isKnown ? 405 : 404, '', null),
     onError: (error, path, response) => {
       errors.push(`${path} ${errorCode(error)}`);
-      send(response, 400, 'text/plain', 'failed');
+      sendResponse(response, 400, 'text/plain', 'failed');
     },
   };
-  return { handler: answerRoutes(options), errors };
+  return { handler: createRequestListener(options), errors };
 }
 
 test('HTTP requests are routed by method and decoded path', async () => {

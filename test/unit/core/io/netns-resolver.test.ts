@@ -7,7 +7,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { setResolver, writtenResolvers } from '../../../../core/io/netns-resolver.js';
+import { listManagedResolvConfs, setResolver } from '../../../../core/io/netns-resolver.js';
 
 test('the resolv.conf of a network namespace is updated only if weave attach wrote it', (t) => {
   const root = mkdtempSync(join(tmpdir(), 'weave-netns-'));
@@ -21,9 +21,9 @@ test('the resolv.conf of a network namespace is updated only if weave attach wro
     assert.equal(setResolver('/run/netns/blue', { ...resolver, address }, root), null);
     assert.match(readFileSync(path, 'utf8'), new RegExp(`^nameserver ${address}$`, 'm'));
   }
-  assert.deepEqual(writtenResolvers(root), [path]);
+  assert.deepEqual(listManagedResolvConfs(root), [path]);
   writeFileSync(path, 'nameserver 9.9.9.9\n');
-  assert.deepEqual(writtenResolvers(root), []);
+  assert.deepEqual(listManagedResolvConfs(root), []);
   assert.equal(setResolver('blue', resolver, root), null);
   assert.equal(readFileSync(path, 'utf8'), 'nameserver 9.9.9.9\n');
 });

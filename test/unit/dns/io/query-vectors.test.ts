@@ -6,11 +6,11 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Answer } from 'dns-packet';
 import { fromHex } from '../../../../core/bytes.js';
-import { nameServersOf } from '../../../../dns/resolv-conf.js';
+import { parseNameServers } from '../../../../dns/resolv-conf.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { fromVector, type VectorEntry } from '../entries.js';
 import { ScriptedUpstream } from './scripted-upstream.js';
-import { type Answered, decodeAnswer, ServerRig } from './server-rig.js';
+import { type DecodedDnsResponse, DnsServerFixture, decodeAnswer } from './server-rig.js';
 
 interface QueryVector {
   readonly name: string;
@@ -41,19 +41,19 @@ const vectors = loadVectors<QueryVectors>('dns-queries.json');
 
 interface Difference {
   readonly why: string;
-  readonly check: (answer: Answered, size: number) => void;
+  readonly check: (answer: DecodedDnsResponse, size: number) => void;
 }
 
 const rcodeIs =
   (rcode: string) =>
-  ({ rcode: is }: Answered): void =>
+  ({ rcode: is }: DecodedDnsResponse): void =>
     assert.equal(is, rcode);
 
 /**
  * Asserts that a response is an authoritative negative answer with an SOA record that gives its
  * TTL.
  */
-function assertNegative(answer: Answered, rcode: string): void {
+function assertNegative(answer: DecodedDnsResponse, rcode: string): void {
   assert.equal(answer.rcode, rcode);
   assert.equal(answer.flag_aa, true);
   assert.deepEqual(answer.answers, []);
@@ -129,7 +129,7 @@ test('DNS responses match Weave Net 2 except for the documented differences', {
 }, async (t) => {
   const upstream = await ScriptedUpstream.start();
   t.after(() => upstream.close());
-  const rig = await ServerRig.start(t, {
+  const rig = await DnsServerFixture.start(t, {
     upstreams: ['127.0.0.9', '127.0.0.1'],
     upstreamPort: upstream.port,
     upstreamTimeoutMs: 300,
@@ -160,7 +160,7 @@ test('DNS responses match Weave Net 2 except for the documented differences', {
 });
 
 function assertMatchesLegacy(
-  answer: Answered,
+  answer: DecodedDnsResponse,
   { response, upstream_queries: asked }: QueryVector,
   upstream: ScriptedUpstream,
 ): void {
@@ -183,7 +183,7 @@ function assertMatchesLegacy(
 }
 
 test('DNS answers use the configured TTL', async (t) => {
-  const rig = await ServerRig.start(t, { ttlSeconds: 30 });
+  const rig = await DnsServerFixture.start(t, { ttlSeconds: 30 });
   rig.names.table.merge(vectors.entries.map(fromVector));
   const { answers } = await rig.ask('one.weave.local');
   assert.equal(formatRecord(first(answers)), 'one.weave.local.\t30\tIN\tA\t10.32.0.1');
@@ -191,7 +191,9 @@ test('DNS answers use the configured TTL', async (t) => {
 
 test('resolv.conf is parsed the same way as in Weave Net 2', () => {
   for (const { text, servers } of vectors.resolv_conf.slice(1, 5)) {
-    assert.deepEqual(nameServersOf(text ?? ''), servers);
+    assert.deepEqual(parseNameServers(text ?? ''), servers);
   }
-  assert.deepEqual(nameServersOf('options trust-ad edns0\nnameserver 192.0.2.1\n'), ['192.0.2.1']);
+  assert.deepEqual(parseNameServers('options trust-ad edns0\nnameserver 192.0.2.1\n'), [
+    '192.0.2.1',
+  ]);
 });

@@ -10,22 +10,22 @@ import { systemClock } from '../../../../core/clock.js';
 import type { Cidr } from '../../../../core/ip.js';
 import type { LogFields, Logger } from '../../../../core/log.js';
 import { DnsServer, type DnsServerOptions } from '../../../../dns/io/dns-server.js';
-import { Names } from '../../../../dns/names.js';
+import { NameRegistry } from '../../../../dns/names.js';
 import { systemRandom } from '../../../../sys/random.js';
-import { US } from '../entries.js';
+import { LOCAL_PEER } from '../entries.js';
 
 const ANSWER_TIMEOUT_MS = 6000;
 
-export class ServerRig {
-  readonly names: Names;
+export class DnsServerFixture {
+  readonly names: NameRegistry;
   readonly folder = mkdtempSync(join(tmpdir(), 'weave-dns-'));
   readonly logged: string[] = [];
   networks: readonly Cidr[] = [];
   server!: DnsServer;
 
   private constructor() {
-    this.names = new Names(
-      { localPeer: US, domain: 'weave.local.' },
+    this.names = new NameRegistry(
+      { localPeer: LOCAL_PEER, domain: 'weave.local.' },
       { clock: systemClock, isKnownPeer: () => true, warn: () => {} },
     );
   }
@@ -33,8 +33,8 @@ export class ServerRig {
   static async start(
     t: TestContext,
     options: Partial<DnsServerOptions> & { readonly upstreams?: readonly string[] } = {},
-  ): Promise<ServerRig> {
-    const rig = new ServerRig();
+  ): Promise<DnsServerFixture> {
+    const rig = new DnsServerFixture();
     t.after(() => rig.#close());
     const { upstreams = [], ...rest } = options;
     rig.writeResolvConf(upstreams);
@@ -132,6 +132,10 @@ export class ServerRig {
 }
 
 /** A decoded DNS response, including header fields that the codec's type declarations omit. */
-export type Answered = DecodedPacket & { readonly rcode: string; readonly opcode: string };
+export type DecodedDnsResponse = DecodedPacket & {
+  readonly rcode: string;
+  readonly opcode: string;
+};
 
-export const decodeAnswer = (bytes: Buffer): Answered => decode(bytes) as Answered;
+export const decodeAnswer = (bytes: Buffer): DecodedDnsResponse =>
+  decode(bytes) as DecodedDnsResponse;

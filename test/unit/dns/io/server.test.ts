@@ -18,7 +18,7 @@ import { querySeeds } from '../../../fuzz/targets-dns.js';
 import { searchSize } from '../../../support/thoroughness.js';
 import { waitFor } from '../../../support/wait.js';
 import { ScriptedUpstream } from './scripted-upstream.js';
-import { decodeAnswer, ServerRig } from './server-rig.js';
+import { DnsServerFixture, decodeAnswer } from './server-rig.js';
 
 /** Largest UDP payload that fits in a 1500-byte Ethernet MTU. */
 const MAX_PACKET_BYTES = 1472;
@@ -31,10 +31,10 @@ const query = (name: string, id = 7): Buffer =>
  * Starts a DNS server with a scripted upstream resolver. The default timeout is generous because a
  * loaded host can stall this process for over a second.
  */
-async function withUpstream(t: Parameters<typeof ServerRig.start>[0], timeoutMs = 5000) {
+async function withUpstream(t: Parameters<typeof DnsServerFixture.start>[0], timeoutMs = 5000) {
   const upstream = await ScriptedUpstream.start();
   t.after(() => upstream.close());
-  const rig = await ServerRig.start(t, {
+  const rig = await DnsServerFixture.start(t, {
     upstreams: ['127.0.0.1'],
     upstreamPort: upstream.port,
     upstreamTimeoutMs: timeoutMs,
@@ -43,7 +43,7 @@ async function withUpstream(t: Parameters<typeof ServerRig.start>[0], timeoutMs 
 }
 
 test('malformed DNS queries are counted and either dropped or answered with an error code', async (t) => {
-  const rig = await ServerRig.start(t);
+  const rig = await DnsServerFixture.start(t);
   const cases: readonly (readonly [string, string, string | null])[] = [
     ['a name that points to itself', `123401000001000000000000c00c00010001`, 'FORMERR'],
     ['a name that points ahead', `123401000001000000000000c01400010001`, 'FORMERR'],
@@ -110,7 +110,7 @@ test('the DNS server answers valid queries among fuzzed packets and counts every
 });
 
 test('DNS error responses are rate-limited, but normal answers are not', async (t) => {
-  const rig = await ServerRig.start(t);
+  const rig = await DnsServerFixture.start(t);
   rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
   const bad = fromHex('123401000001000000000000c00c00010001');
   let answered = 0;
@@ -161,7 +161,7 @@ test('DNS forwarding falls back to the second resolver if the first is slow or r
   const good = await ScriptedUpstream.start('127.0.0.2', slow.port);
   t.after(() => Promise.all([slow.close(), good.close()]));
   slow.delayMs = 60_000;
-  const rig = await ServerRig.start(t, {
+  const rig = await DnsServerFixture.start(t, {
     upstreams: ['127.0.0.1', '127.0.0.2'],
     upstreamPort: slow.port,
     upstreamTimeoutMs: 4000,
@@ -201,7 +201,7 @@ test('a truncated upstream response is retried over TCP if the client advertises
 
 test('an unroutable upstream resolver causes SERVFAIL without crashing the DNS server', async (t) => {
   // connect(2) fails immediately for this address, as it does when there is no route.
-  const rig = await ServerRig.start(t, { upstreams: ['fe80::1'] });
+  const rig = await DnsServerFixture.start(t, { upstreams: ['fe80::1'] });
   assert.deepEqual(rig.server.status().upstreams, ['fe80::1']);
   assert.equal((await rig.ask('www.example')).rcode, 'SERVFAIL');
   assert.ok(rig.server.status().counts.upstreamFailures.unreachable > 0);
@@ -214,7 +214,7 @@ test('DNS queries are forwarded to IPv6 resolvers over UDP and TCP', async (t) =
     return;
   }
   t.after(() => upstream.close());
-  const rig = await ServerRig.start(t, { upstreams: ['::1'], upstreamPort: upstream.port });
+  const rig = await DnsServerFixture.start(t, { upstreams: ['::1'], upstreamPort: upstream.port });
   for (const transport of ['udp', 'tcp'] as const) {
     assert.equal((await rig.ask('www.example', 'A', {}, transport)).answers?.length, 1);
   }
@@ -248,7 +248,7 @@ test('reverse DNS queries for overlay subnets are answered locally, and all othe
 });
 
 test('the DNS server answers pipelined TCP queries and closes idle connections', async (t) => {
-  const rig = await ServerRig.start(t);
+  const rig = await DnsServerFixture.start(t);
   rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
   const socket = connect(rig.server.port, '127.0.0.1');
   const message = query('one.weave.local');
@@ -275,11 +275,11 @@ test('the DNS server reports why it cannot bind an address, and binds it once it
   const other = createSocket('udp4');
   await new Promise<void>((resolve) => other.bind(0, '127.0.0.1', resolve));
   const { port } = other.address();
-  const absent = await ServerRig.start(t, { listen: { host: '192.0.2.1', port } });
+  const absent = await DnsServerFixture.start(t, { listen: { host: '192.0.2.1', port } });
   const failures = [`192.0.2.1 port ${port}: this host has no such address`];
   assert.deepEqual(absent.server.status().failures, failures);
   for (const host of ['127.0.0.1', '0.0.0.0']) {
-    const rig = await ServerRig.start(t, { listen: { host, port } });
+    const rig = await DnsServerFixture.start(t, { listen: { host, port } });
     const taken = [`127.0.0.1 port ${port}: another program uses this address`];
     assert.deepEqual(rig.server.status().failures, taken);
     if (host !== '0.0.0.0') continue;
@@ -290,11 +290,11 @@ test('the DNS server reports why it cannot bind an address, and binds it once it
 });
 
 test('the DNS server logs an unreadable resolv.conf once and ignores invalid nameserver entries', async (t) => {
-  const rig = await ServerRig.start(t, { resolvConfPath: '/nonexistent/resolv.conf' });
+  const rig = await DnsServerFixture.start(t, { resolvConfPath: '/nonexistent/resolv.conf' });
   assert.equal(rig.logged.filter((line) => line.includes('unable to read')).length, 1);
   assert.deepEqual(rig.server.status().upstreams, []);
   assert.equal((await rig.ask('www.example')).rcode, 'SERVFAIL');
-  const named = await ServerRig.start(t, { upstreams: ['dns.example', '192.0.2.1'] });
+  const named = await DnsServerFixture.start(t, { upstreams: ['dns.example', '192.0.2.1'] });
   assert.deepEqual(named.server.status().upstreams, ['192.0.2.1']);
   named.writeResolvConf(['192.0.2.7']);
   await waitFor('new resolvers', 5000, () => `${named.server.status().upstreams}` === '192.0.2.7');
@@ -302,7 +302,7 @@ test('the DNS server logs an unreadable resolv.conf once and ignores invalid nam
 });
 
 test('the DNS server keeps answering when listing network interfaces fails', async (t) => {
-  const rig = await ServerRig.start(t, { listen: { host: null, port: 0 } });
+  const rig = await DnsServerFixture.start(t, { listen: { host: null, port: 0 } });
   rig.names.register('one.weave.local.', 'c', parseAddress('10.0.0.1'));
   const before = rig.server.status().addresses;
   const failing = t.mock.method(os, 'networkInterfaces', () => {

@@ -6,9 +6,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import { DecodeError } from '../../../../core/errors.js';
-import { cutList } from '../../../../core/gob/cut.js';
-import { addressCodec } from '../../../../dns/legacy/gossip-codec.js';
-import { orderInLists, orderOnWire } from '../../../../dns/name-entry.js';
+import { splitGobList } from '../../../../core/gob/split.js';
+import { nameserverGossipCodec } from '../../../../dns/legacy/gossip-codec.js';
+import { compareForDisplay, compareInWireOrder } from '../../../../dns/name-entry.js';
 import { loadVectors } from '../../../support/vectors.js';
 import { entry, fromVector, type VectorEntry } from '../entries.js';
 
@@ -36,24 +36,24 @@ const { cases, other_encoders: others } = loadVectors<GossipVectors>('dns-gossip
 for (const { name, hex, wire, after_decode_sorted: inLists } of cases) {
   test(`DNS gossip encoding matches Weave Net 2: ${name}`, () => {
     const entries = wire.entries.map(fromVector);
-    const decoded = addressCodec.decode(fromHex(hex));
+    const decoded = nameserverGossipCodec.decode(fromHex(hex));
     assert.deepEqual(decoded, { timestamp: wire.timestamp, entries, unusable: 0 });
-    const parts = [...cutList(fromHex(hex), 1)].map(addressCodec.decode);
+    const parts = [...splitGobList(fromHex(hex), 1)].map(nameserverGossipCodec.decode);
     assert.deepEqual(
       parts.flatMap((part) => part.entries),
       entries,
     );
     const shuffled = [...entries].reverse();
-    const encoded = addressCodec.encode({ timestamp: wire.timestamp, entries: shuffled });
+    const encoded = nameserverGossipCodec.encode({ timestamp: wire.timestamp, entries: shuffled });
     assert.equal(toHex(encoded), hex);
-    assert.deepEqual([...shuffled].sort(orderOnWire), entries);
-    assert.deepEqual([...shuffled].sort(orderInLists), inLists.map(fromVector));
+    assert.deepEqual([...shuffled].sort(compareInWireOrder), entries);
+    assert.deepEqual([...shuffled].sort(compareForDisplay), inLists.map(fromVector));
   });
 }
 
 for (const { name, hex, wire } of others) {
   test(`DNS gossip from a different gob encoder is decoded: ${name}`, () => {
-    const { timestamp, entries } = addressCodec.decode(fromHex(hex));
+    const { timestamp, entries } = nameserverGossipCodec.decode(fromHex(hex));
     assert.deepEqual({ timestamp, entries }, { ...wire, entries: wire.entries.map(fromVector) });
   });
 }
@@ -61,12 +61,16 @@ for (const { name, hex, wire } of others) {
 test('the DNS gossip decoder skips and counts oversized entries and decodes the rest', () => {
   const good = entry();
   const long = entry({ hostname: `${'a'.repeat(255)}.` });
-  const payload = addressCodec.encode({ timestamp: 5, entries: [long, good] });
-  assert.deepEqual(addressCodec.decode(payload), { timestamp: 5, entries: [good], unusable: 1 });
+  const payload = nameserverGossipCodec.encode({ timestamp: 5, entries: [long, good] });
+  assert.deepEqual(nameserverGossipCodec.decode(payload), {
+    timestamp: 5,
+    entries: [good],
+    unusable: 1,
+  });
 });
 
 test('the DNS gossip decoder rejects malformed payloads', () => {
   for (const bytes of [[], [1], [0xff, 0xff], [3, 4, 0, 1]]) {
-    assert.throws(() => addressCodec.decode(Uint8Array.from(bytes)), DecodeError);
+    assert.throws(() => nameserverGossipCodec.decode(Uint8Array.from(bytes)), DecodeError);
   }
 });

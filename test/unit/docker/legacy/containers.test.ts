@@ -1,35 +1,35 @@
 /** Tests that containers created by Weave Net 2 are attached concurrently. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { OriginalContainers } from '../../../../docker/legacy/containers.js';
-import type { Wish } from '../../../../workloads/registry/workload-book.js';
+import { LegacyContainers } from '../../../../docker/legacy/containers.js';
+import type { AttachSpec } from '../../../../workloads/registry/workload-registry.js';
 import { testEnv } from '../../../support/env.js';
 
 test('a legacy container waiting for an address does not block other containers from attaching', async () => {
-  const wishes = new Map<string, Wish>();
+  const wishes = new Map<string, AttachSpec>();
   const attached: string[] = [];
   const made = { program: '/w/w', mode: 'default', restarts: false };
-  const former = new OriginalContainers(true, {
+  const former = new LegacyContainers(true, {
     engines: {
-      startedBy: async () => [
+      findByEntryPoint: async () => [
         { ...made, id: 'a', name: 'a', env: [] },
         { ...made, id: 'b', name: 'b', env: ['WEAVE_CIDR=10.2.1.1/24'] },
       ],
     },
     workloads: {
       containerState: () => 'running',
-      wish: (id, wish) => void wishes.set(id, wish),
+      addSpec: (id, wish) => void wishes.set(id, wish),
       restarted: (id) => {
         attached.push(id);
         return new Promise(() => {});
       },
-      book: { wishOf: (id) => wishes.get(id) ?? null, isDetached: () => false },
+      registry: { getSpec: (id) => wishes.get(id) ?? null, isDetached: () => false },
     },
     env: testEnv(),
   });
-  await Promise.race([former.follow(), new Promise(setImmediate)]);
+  await Promise.race([former.scan(), new Promise(setImmediate)]);
   assert.deepEqual(attached, ['a', 'b']);
   assert.deepEqual(wishes.get('b')?.cidrs, ['10.2.1.1/24']);
-  await former.follow();
+  await former.scan();
   assert.equal(attached.length, 2);
 });

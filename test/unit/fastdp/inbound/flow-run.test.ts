@@ -3,20 +3,20 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { SocketAddress } from '../../../../core/socket-address.js';
-import { Datagram } from '../../../../fastdp/inbound/datagram.js';
-import { FlowRun } from '../../../../fastdp/inbound/flow-run.js';
+import { ReceivedDatagram } from '../../../../fastdp/inbound/datagram.js';
+import { InboundFlowCache } from '../../../../fastdp/inbound/flow-run.js';
 import type { Link } from '../../../../fastdp/link/link.js';
-import { RUN_MS } from '../../../../fastdp/mac-table.js';
+import { FLOW_CACHE_TTL_MS } from '../../../../fastdp/mac-table.js';
 
 const [LINK, OTHER] = [{}, {}] as [Link, Link];
 const NOW = 1000;
 
 const SENDERS = [0, 1, 2].map((number) => new SocketAddress(4, 6783, number));
-const from = (link: Link, sender: number, nowMs: number): Datagram =>
-  Object.assign(new Datagram(), { link, from: SENDERS[sender], nowMs });
+const from = (link: Link, sender: number, nowMs: number): ReceivedDatagram =>
+  Object.assign(new ReceivedDatagram(), { link, from: SENDERS[sender], nowMs });
 
 test('the inbound flow cache matches only frames with the same peers, MACs, EtherType and link', () => {
-  const run = new FlowRun();
+  const run = new InboundFlowCache();
   const first = Uint8Array.from({ length: 80 }, (_, i) => i);
   const again = (change = -1): Uint8Array => {
     const record = first.slice();
@@ -34,8 +34,8 @@ test('the inbound flow cache matches only frames with the same peers, MACs, Ethe
   assert.equal(run.continues(again(), at, 13, from(LINK, 1, NOW), 7), false);
   assert.equal(run.continues(again(), at, 66, from(OTHER, 1, NOW), 7), false);
   assert.equal(run.continues(again(), at, 66, from(LINK, 2, NOW), 7), false);
-  assert.ok(run.continues(again(), at, 66, from(LINK, 1, NOW + RUN_MS - 1), 7));
-  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW + RUN_MS), 7), false);
+  assert.ok(run.continues(again(), at, 66, from(LINK, 1, NOW + FLOW_CACHE_TTL_MS - 1), 7));
+  assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW + FLOW_CACHE_TTL_MS), 7), false);
   assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW), 8), false);
   run.end();
   assert.equal(run.continues(again(), at, 66, from(LINK, 1, NOW), 7), false);

@@ -2,26 +2,26 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { LOOP_MS } from '../../../../fastdp/inbound/loop-guard.js';
+import { LOOP_WINDOW_MS } from '../../../../fastdp/inbound/loop-guard.js';
 import { checksumAdd, foldSum } from '../../../../fastdp/packet/checksum.js';
 import { writeU16 } from '../../../../fastdp/packet/datagram-layout.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
-import { Network, type Node, setRoutes } from '../../../sim/world/data-planes.js';
-import { ethernet, ipv4Packet, MAC_A, MAC_ALL, MAC_B } from '../../../sim/world/frames.js';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.js';
+import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from '../../../sim/world/frames.js';
 import { KEY } from '../../../sim/world/two-planes.js';
 
-const FRAME = ethernet(0x88b5, new Uint8Array(60).fill(7), MAC_A, MAC_ALL);
+const FRAME = ethernet(0x88b5, new Uint8Array(60).fill(7), MAC_A, MAC_BROADCAST);
 
 /**
  * Builds a full mesh of four hosts. `pass(next)` sets the next hops to which each host forwards
  * broadcasts from host 1.
  */
 function square(cipher: DataCipher = 'none'): {
-  network: Network;
-  nodes: Node[];
+  network: DataPlaneNetwork;
+  nodes: DataPlaneNode[];
   pass: (next: number[][]) => void;
 } {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const nodes = [1, 2, 3, 4].map((name) => network.addNode(name));
   for (const a of nodes) {
     for (const b of nodes) {
@@ -42,27 +42,28 @@ function square(cipher: DataCipher = 'none'): {
   return { network, nodes, pass };
 }
 
-const received = (nodes: readonly Node[]): number[] => nodes.map(({ tap }) => tap.frames.length);
+const received = (nodes: readonly DataPlaneNode[]): number[] =>
+  nodes.map(({ tap }) => tap.frames.length);
 
 test('a broadcast caught in a forwarding loop reaches each host only once', () => {
   const { network, nodes, pass } = square();
   pass([[2], [3], [4], [2]]);
-  network.capture(nodes[0] as Node, FRAME);
+  network.capture(nodes[0] as DataPlaneNode, FRAME);
   network.run(1_000);
   assert.deepEqual(received(nodes), [0, 1, 1, 1]);
-  assert.equal(network.drops(nodes[1] as Node)['looping'], 1);
+  assert.equal(network.drops(nodes[1] as DataPlaneNode)['looping'], 1);
 });
 
 test('identical broadcasts repeated by a workload are all delivered, even after a route change', () => {
   const { network, nodes, pass } = square();
   pass([[2], [3], [4], []]);
-  network.capture(nodes[0] as Node, FRAME, FRAME);
+  network.capture(nodes[0] as DataPlaneNode, FRAME, FRAME);
   network.run(100);
-  network.capture(nodes[0] as Node, FRAME);
-  network.run(2 * LOOP_MS);
+  network.capture(nodes[0] as DataPlaneNode, FRAME);
+  network.run(2 * LOOP_WINDOW_MS);
   assert.deepEqual(received(nodes), [0, 3, 3, 3]);
   pass([[4], [], [2], [3]]);
-  network.capture(nodes[0] as Node, FRAME);
+  network.capture(nodes[0] as DataPlaneNode, FRAME);
   network.run(100);
   assert.deepEqual(received(nodes), [0, 4, 4, 4]);
 });
@@ -74,7 +75,7 @@ test('frames that differ in a single byte are not treated as duplicates', () => 
   for (let at = 14; at < FRAME.length; at++) {
     const other = FRAME.slice();
     other[at] = 8;
-    network.capture(nodes[0] as Node, other);
+    network.capture(nodes[0] as DataPlaneNode, other);
   }
   network.run(100);
   const sent = FRAME.length - 14;
@@ -87,12 +88,12 @@ test('frames that differ in a single byte are not treated as duplicates', () => 
  */
 function relayInLoop(cipher: DataCipher, frames: readonly Uint8Array[]) {
   const { network, nodes } = square(cipher);
-  const [first] = nodes as [Node];
+  const [first] = nodes as [DataPlaneNode];
   const far = network.addNode(5);
   network.connect(first, far, null);
   network.run(1_000);
   setRoutes(network, [[first, far]]);
-  network.capture(far, ethernet(0x88b5, new Uint8Array(60), MAC_B, MAC_ALL));
+  network.capture(far, ethernet(0x88b5, new Uint8Array(60), MAC_B, MAC_BROADCAST));
   network.run(100);
   // Simulate a lost connection to the destination, after which each host routes through the next
   // host in the loop.
@@ -106,7 +107,7 @@ function relayInLoop(cipher: DataCipher, frames: readonly Uint8Array[]) {
   network.run(1_000);
   return {
     moved: nodes.map(({ plane }, i) => plane.framesMoved - (before[i] as number)),
-    dropped: network.drops(nodes[1] as Node)['looping'],
+    dropped: network.drops(nodes[1] as DataPlaneNode)['looping'],
   };
 }
 

@@ -1,7 +1,7 @@
 /** Tests when the data plane thread busy-polls and when it sleeps, using a fake clock. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BusyWait, SPIN_MS } from '../../../../fastdp/io/busy-wait.js';
+import { BUSY_POLL_MS, BusyWait } from '../../../../fastdp/io/busy-wait.js';
 
 /**
  * A fake poll(2) whose next event arrives at a preset time. Each non-blocking poll takes 1% of the
@@ -24,7 +24,7 @@ class FakePoll {
   #poll(timeoutMs: number): number {
     if (timeoutMs === 0) this.polls++;
     else this.sleeps++;
-    const untilMs = this.nowMs + (timeoutMs === 0 ? SPIN_MS / 100 : timeoutMs);
+    const untilMs = this.nowMs + (timeoutMs === 0 ? BUSY_POLL_MS / 100 : timeoutMs);
     if (this.nextAtMs > untilMs) {
       this.nowMs = untilMs;
       return 0;
@@ -42,7 +42,7 @@ class FakePoll {
 
 test('sleeps without busy-polling when events are further apart than the busy-poll window', () => {
   const poll = new FakePoll();
-  for (let i = 0; i < 10; i++) poll.await(SPIN_MS * 1.5);
+  for (let i = 0; i < 10; i++) poll.await(BUSY_POLL_MS * 1.5);
   poll.await(1000);
   assert.deepEqual([poll.sleeps, poll.polls, poll.yields], [11, 0, 0]);
 });
@@ -51,16 +51,16 @@ test('probe replies alone do not trigger busy-polling', () => {
   const poll = new FakePoll();
   for (let i = 0; i < 10; i++) {
     poll.await(400, false);
-    poll.await(SPIN_MS / 2, false);
+    poll.await(BUSY_POLL_MS / 2, false);
   }
   assert.deepEqual([poll.sleeps, poll.polls], [20, 0]);
 });
 
 test('starts busy-polling after one short sleep, and yields the CPU between polls', () => {
   const poll = new FakePoll();
-  poll.await(SPIN_MS / 2);
+  poll.await(BUSY_POLL_MS / 2);
   assert.equal(poll.sleeps, 1);
-  for (let i = 0; i < 10; i++) poll.await(SPIN_MS / 2);
+  for (let i = 0; i < 10; i++) poll.await(BUSY_POLL_MS / 2);
   assert.equal(poll.sleeps, 1);
   assert.equal(poll.wait.hits, 10);
   assert.ok(poll.yields >= 10 * 40, `${poll.yields} yields`);
@@ -91,7 +91,7 @@ test('a successful busy-poll resets the count of misses', () => {
   for (let i = 0; i < 5; i++) {
     poll.await(50);
     poll.await(50);
-    poll.await(SPIN_MS / 2);
+    poll.await(BUSY_POLL_MS / 2);
   }
   assert.equal(poll.wait.hits, 5);
 });

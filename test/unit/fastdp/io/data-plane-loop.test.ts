@@ -6,10 +6,14 @@ import { concatBytes } from '../../../../core/bytes.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DataPlaneLoop } from '../../../../fastdp/io/data-plane-loop.js';
-import type { Command, Report, SleeveStatus } from '../../../../fastdp/io/messages.js';
+import type {
+  DataPlaneCommand,
+  DataPlaneReport,
+  SleeveStatus,
+} from '../../../../fastdp/io/messages.js';
 import { Offloads } from '../../../../fastdp/io/offloads.js';
 import { ADDRESSES_SHAPE } from '../../../../fastdp/kernel/io/mac-map.js';
-import { HANDED_UP_BYTES, makeVni } from '../../../../fastdp/kernel/map-layout.js';
+import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfMap } from '../../../../sys/bpf/bpf.js';
 import { loadAead } from '../../../../sys/crypto/load-aead.js';
 import { loadSecretbox } from '../../../../sys/crypto/secretbox.js';
@@ -30,14 +34,14 @@ const SEGMENT_BYTES = 2000;
 
 interface SteppedLoop {
   readonly netns: TestNetns;
-  readonly step: (...given: Command[]) => void;
+  readonly step: (...given: DataPlaneCommand[]) => void;
   readonly status: () => SleeveStatus;
 }
 
 async function openLoop(t: TestContext): Promise<SteppedLoop> {
   const netns = addNetns(t, 'l');
-  const commands: Command[] = [];
-  const reports: Report[] = [];
+  const commands: DataPlaneCommand[] = [];
+  const reports: DataPlaneReport[] = [];
   const wake = EventFd.create();
   t.after(() => wake.close());
   const secretbox = await loadSecretbox();
@@ -57,7 +61,7 @@ async function openLoop(t: TestContext): Promise<SteppedLoop> {
     });
   });
   t.after(() => loop.close());
-  const step = (...given: Command[]): void => {
+  const step = (...given: DataPlaneCommand[]): void => {
     commands.push(...given);
     if (given.length > 0) wake.signal();
     loop.step(0);
@@ -88,7 +92,7 @@ test('a workload cannot spoof a punt header after the kernel data path is disabl
   step({ type: 'use-kernel', addressesFd: addresses.fd });
   sysctl(netns.name, 'net.ipv6.conf.all.disable_ipv6', '1');
   netns.ip('link', 'set', 'wtap', 'up');
-  const origin = new Uint8Array(HANDED_UP_BYTES);
+  const origin = new Uint8Array(PUNT_HEADER_BYTES);
   new DataView(origin.buffer).setUint32(10, makeVni(0x022, 0x011), true);
   const frame = concatBytes(origin, ethernet(0x0800, new Uint8Array(50)));
   const injected = (): number => {

@@ -6,40 +6,40 @@
 import assert from 'node:assert/strict';
 import { readdirSync, readlinkSync } from 'node:fs';
 import { test } from 'node:test';
-import { selfTest } from '../../../../fastdp/io/offload-self-test.js';
+import { runOffloadSelfTest } from '../../../../fastdp/io/offload-self-test.js';
 import {
-  type Bytes,
-  compare,
-  judgeTap,
-  judgeUdp,
-  makeFrame,
-  makeSegments,
+  findPacketMismatch,
+  makeTestFrame,
+  makeTestSegments,
+  type TestPacket,
+  verifyTapOffloads,
+  verifyUdpOffloads,
 } from '../../../../fastdp/io/offload-test-data.js';
 import { OFFLOAD_NAMES, type OffloadName, Offloads } from '../../../../fastdp/io/offloads.js';
-import { OpenChecksum } from '../../../../fastdp/packet/open-checksum.js';
+import { PartialChecksum } from '../../../../fastdp/packet/partial-checksum.js';
 import { TCP, UDP } from '../../../../fastdp/packet/transport.js';
 import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.js';
 import { requireNetns, requireTun } from '../../../support/requirements.js';
 
-const copies = (sent: readonly Bytes[]): Bytes[] => sent.map((bytes) => bytes.slice());
-const swapped = (sent: readonly Bytes[]): Bytes[] => [...copies(sent)].reverse();
-const shortened = (sent: readonly Bytes[]): Bytes[] => copies(sent).slice(1);
-const flipped = (sent: readonly Bytes[]): Bytes[] => {
+const copies = (sent: readonly TestPacket[]): TestPacket[] => sent.map((bytes) => bytes.slice());
+const swapped = (sent: readonly TestPacket[]): TestPacket[] => [...copies(sent)].reverse();
+const shortened = (sent: readonly TestPacket[]): TestPacket[] => copies(sent).slice(1);
+const flipped = (sent: readonly TestPacket[]): TestPacket[] => {
   const out = copies(sent);
-  const last = out.at(-1) as Bytes;
+  const last = out.at(-1) as TestPacket;
   last[last.length - 1] = (last[last.length - 1] as number) ^ 1;
   return out;
 };
 /** Simulates a correct kernel by completing the checksum of each frame. */
-const completed = (sent: readonly Bytes[]): Bytes[] => {
-  const open = new OpenChecksum();
+const completed = (sent: readonly TestPacket[]): TestPacket[] => {
+  const open = new PartialChecksum();
   return copies(sent).map((frame) => {
     open.complete(frame, 0, frame.length);
     return frame;
   });
 };
-const isSingle = (sent: readonly Bytes[]): boolean => sent.length === 1;
-const isUdp = ([frame]: readonly Bytes[]): boolean =>
+const isSingle = (sent: readonly TestPacket[]): boolean => sent.length === 1;
+const isUdp = ([frame]: readonly TestPacket[]): boolean =>
   frame?.[frame[12] === 0x86 ? 20 : 23] === UDP.protocol;
 
 function off(offloads: Offloads): OffloadName[] {
@@ -48,7 +48,7 @@ function off(offloads: Offloads): OffloadName[] {
 
 test('the self-test disables only the UDP offload that corrupts, drops or reorders datagrams', () => {
   const good = { cut: copies, joined: copies };
-  const cases: [Parameters<typeof judgeUdp>[1], OffloadName[]][] = [
+  const cases: [Parameters<typeof verifyUdpOffloads>[1], OffloadName[]][] = [
     [good, []],
     [{ ...good, cut: flipped }, ['udp-segment']],
     [{ ...good, cut: () => [] }, ['udp-segment']],
@@ -58,24 +58,24 @@ test('the self-test disables only the UDP offload that corrupts, drops or reorde
   ];
   for (const [exchanges, expected] of cases) {
     const offloads = new Offloads();
-    judgeUdp(offloads, exchanges);
+    verifyUdpOffloads(offloads, exchanges);
     assert.deepEqual(off(offloads), expected);
     assert.ok(offloads.status().every(({ failed, enabled }) => failed === !enabled));
   }
   const offloads = new Offloads(['udp-segment']);
   const asked: boolean[] = [];
-  const joined = (sent: readonly Bytes[], grouped: boolean): Bytes[] => {
+  const joined = (sent: readonly TestPacket[], grouped: boolean): TestPacket[] => {
     asked.push(grouped);
     return copies(sent);
   };
-  judgeUdp(offloads, { cut: () => assert.fail('it is switched off'), joined });
+  verifyUdpOffloads(offloads, { cut: () => assert.fail('it is switched off'), joined });
   assert.deepEqual(asked, [false]);
 });
 
 test('the self-test disables only the TAP offloads affected by a faulty device', () => {
   const good = { toPlain: completed, toCutting: completed };
   const all: OffloadName[] = ['tap-checksum', 'tap-segmentation', 'tap-join', 'tap-udp'];
-  const cases: [Parameters<typeof judgeTap>[1], OffloadName[]][] = [
+  const cases: [Parameters<typeof verifyTapOffloads>[1], OffloadName[]][] = [
     [good, []],
     [{ ...good, toPlain: copies }, all],
     [
@@ -98,32 +98,38 @@ test('the self-test disables only the TAP offloads affected by a faulty device',
   ];
   for (const [exchanges, expected] of cases) {
     const offloads = new Offloads();
-    judgeTap(offloads, exchanges);
+    verifyTapOffloads(offloads, exchanges);
     assert.deepEqual(off(offloads), expected);
   }
   const plain = new Offloads(['tap-checksum']);
-  const never = (): Bytes[] => assert.fail('it is switched off');
-  judgeTap(plain, { toPlain: never, toCutting: never });
+  const never = (): TestPacket[] => assert.fail('it is switched off');
+  verifyTapOffloads(plain, { toPlain: never, toCutting: never });
 });
 
 test('a self-test failure reports which packet was lost, truncated or corrupted', () => {
-  const sent = makeSegments(false, TCP);
-  assert.equal(compare(sent, copies(sent)), null);
-  assert.equal(compare(sent, sent.slice(1)), '19 of 20 arrived');
-  assert.match(String(compare(sent, flipped(sent))), /^packet 19 was corrupted at byte \d+$/);
-  assert.match(String(compare(sent, swapped(sent))), /^packet 0 arrived with 387 of 1255 bytes$/);
+  const sent = makeTestSegments(false, TCP);
+  assert.equal(findPacketMismatch(sent, copies(sent)), null);
+  assert.equal(findPacketMismatch(sent, sent.slice(1)), '19 of 20 arrived');
+  assert.match(
+    String(findPacketMismatch(sent, flipped(sent))),
+    /^packet 19 was corrupted at byte \d+$/,
+  );
+  assert.match(
+    String(findPacketMismatch(sent, swapped(sent))),
+    /^packet 0 arrived with 387 of 1255 bytes$/,
+  );
   const offloads = new Offloads();
-  judgeTap(offloads, { toPlain: copies, toCutting: copies });
+  verifyTapOffloads(offloads, { toPlain: copies, toCutting: copies });
   const [checksum] = offloads.status().filter(({ name }) => name === 'tap-checksum');
   assert.match(
     checksum?.reason ?? '',
     /^self-test failed over IPv4: packet 0 was corrupted at byte 4/,
   );
-  const open = new OpenChecksum();
+  const open = new PartialChecksum();
   for (const isIpv6 of [false, true]) {
-    const frame = makeFrame(isIpv6, UDP, 1, true);
+    const frame = makeTestFrame(isIpv6, UDP, 1, true);
     open.complete(frame, 0, frame.length);
-    assert.deepEqual(frame, makeFrame(isIpv6, UDP, 1));
+    assert.deepEqual(frame, makeTestFrame(isIpv6, UDP, 1));
   }
 });
 
@@ -133,7 +139,7 @@ test('the offload self-test passes on the running kernel and leaks no file descr
   const before = readdirSync('/proc/self/fd').length;
   const offloads = new Offloads();
   const startedMs = performance.now();
-  const end = selfTest(offloads);
+  const end = runOffloadSelfTest(offloads);
   t.diagnostic(`took ${(performance.now() - startedMs).toFixed(0)} ms`);
   for (const { name, enabled, reason } of offloads.status()) {
     assert.equal(enabled, true, `${name}: ${reason}`);
@@ -147,10 +153,10 @@ test('the offload self-test passes on the running kernel and leaks no file descr
 /** A script that prints the status of each offload on the kernel that runs it. */
 const PROGRAM = `
 import { Offloads } from '${new URL('../../../../fastdp/io/offloads.js', import.meta.url)}';
-import { selfTest } from '${new URL('../../../../fastdp/io/offload-self-test.js', import.meta.url)}';
+import { runOffloadSelfTest } from '${new URL('../../../../fastdp/io/offload-self-test.js', import.meta.url)}';
 import { TapDevice } from '${new URL('../../../../fastdp/io/tap-device.js', import.meta.url)}';
 const offloads = new Offloads();
-selfTest(offloads)();
+runOffloadSelfTest(offloads)();
 new TapDevice({ name: 'wtap', persist: false, offloads }, () => {}).close();
 for (const { name, reason, failed } of offloads.status()) console.log([name, failed, reason].join(" "));
 `;

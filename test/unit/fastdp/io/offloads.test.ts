@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  type DataPathPart,
+  type DataPathFeature,
   OFFLOAD_NAMES,
   type OffloadName,
   Offloads,
@@ -12,7 +12,7 @@ const enabled = (offloads: Offloads): OffloadName[] =>
   OFFLOAD_NAMES.filter((name) => offloads.enabled(name));
 
 test('disabling an offload also disables its dependents, without marking them as failed', () => {
-  const cases: [DataPathPart[], OffloadName[]][] = [
+  const cases: [DataPathFeature[], OffloadName[]][] = [
     [[], [...OFFLOAD_NAMES]],
     [['busy-poll', 'directed-arp'], [...OFFLOAD_NAMES]],
     [['udp-segment'], OFFLOAD_NAMES.filter((name) => name !== 'udp-segment')],

@@ -10,16 +10,16 @@ import { setTimeout as delay } from 'node:timers/promises';
 import type { Family } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { DataPathPart } from '../../../../fastdp/io/offloads.js';
+import type { DataPathFeature } from '../../../../fastdp/io/offloads.js';
 import { SleeveOverlay } from '../../../../fastdp/io/sleeve-overlay.js';
 import type { DataCipher, OverlayEvent } from '../../../../mesh/overlay.js';
-import { addNetns, cable, type TestNetns } from '../../sys/netns-lab.js';
+import { addNetns, addVethPair, type TestNetns } from '../../sys/netns-lab.js';
 
 const INNER_MTU = 1376;
 
 /** Options that apply to both hosts. */
 export interface PairOptions {
-  readonly disabled?: readonly DataPathPart[];
+  readonly disabled?: readonly DataPathFeature[];
   /** Address family of the underlay link. Defaults to IPv4. */
   readonly underlay?: Family;
 }
@@ -46,14 +46,14 @@ async function addHost(
   );
   t.after(() => overlay.close());
   host.ip('link', 'add', 'weave', 'mtu', String(INNER_MTU), 'type', 'bridge');
-  cable(host, 'v0', null, workload, 'ethwe', `10.32.0.${index}/16`, INNER_MTU);
-  putOnBridge(host, 'wtap');
-  putOnBridge(host, 'v0');
+  addVethPair(host, 'v0', null, workload, 'ethwe', `10.32.0.${index}/16`, INNER_MTU);
+  attachToBridge(host, 'wtap');
+  attachToBridge(host, 'v0');
   host.ip('link', 'set', 'weave', 'up');
   return { overlay, host, workload, events: [] };
 }
 
-export function putOnBridge(host: TestNetns, port: string): void {
+export function attachToBridge(host: TestNetns, port: string): void {
   host.ip('link', 'set', port, 'mtu', String(INNER_MTU), 'master', 'weave', 'up');
 }
 
@@ -66,7 +66,7 @@ export async function addPair(
 ): Promise<readonly [LabHost, LabHost]> {
   const [h1, h2] = [addNetns(t, 'h1'), addNetns(t, 'h2')];
   const [prefix, length] = options.underlay === 6 ? ['fd08::', 64] : ['10.8.0.', 24];
-  cable(h1, 'eth0', `${prefix}1/${length}`, h2, 'eth0', `${prefix}2/${length}`);
+  addVethPair(h1, 'eth0', `${prefix}1/${length}`, h2, 'eth0', `${prefix}2/${length}`);
   const pair = [await addHost(t, 1, h1, options), await addHost(t, 2, h2, options)] as const;
   for (const [own, other] of [
     [0, 1],

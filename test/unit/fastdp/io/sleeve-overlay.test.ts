@@ -31,15 +31,15 @@ import type { GroupsResult } from '../../../support/traffic/udp-groups.js';
 import { addNetns, type TestNetns } from '../../sys/netns-lab.js';
 import {
   addPair,
+  attachToBridge,
   type LabHost,
   type PairOptions,
-  putOnBridge,
   renewKeys,
   waitFor,
 } from './overlay-lab.js';
 
 const localPeer = 1 as PeerName;
-const modules = { log: silentLogger };
+const deps = { log: silentLogger };
 
 function hasPrerequisites(t: TestContext): boolean {
   return requireTun(t) && requireNetns(t) && requireTool(t, 'ping');
@@ -212,7 +212,7 @@ test('a deleted TAP device is reported, recreated and carries traffic again', {
   const seen: DeviceEvent[] = [];
   a.overlay.onDeviceEvent = (event) => {
     seen.push(event);
-    if (event.type === 'tap-opened') putOnBridge(a.host, event.name);
+    if (event.type === 'tap-opened') attachToBridge(a.host, event.name);
   };
   a.host.ip('link', 'del', 'wtap');
   await waitFor(() => seen.some((event) => event.type === 'tap-opened'), 'a new device');
@@ -237,22 +237,22 @@ test('a failed overlay start reports the cause and releases its port and device'
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
   const portOwner = withNetns(netns.path, () => UdpPair.open({ port: 6783 }));
-  await assert.rejects(SleeveOverlay.start(options, modules), {
+  await assert.rejects(SleeveOverlay.start(options, deps), {
     code: 'udp-port-in-use',
     message: 'UDP 0.0.0.0:6783: address already in use',
   });
   portOwner.close();
   const nowhere = { ...options, netnsPath: '/run/netns/no-such-name' };
-  await assert.rejects(SleeveOverlay.start(nowhere, modules), { code: 'ENOENT' });
+  await assert.rejects(SleeveOverlay.start(nowhere, deps), { code: 'ENOENT' });
   netns.ip('link', 'add', 'other', 'type', 'bridge');
-  await assert.rejects(SleeveOverlay.start({ ...options, tapName: 'other' }, modules), {
+  await assert.rejects(SleeveOverlay.start({ ...options, tapName: 'other' }, deps), {
     code: 'EINVAL',
     message: /not a TAP device/,
   });
-  const first = await SleeveOverlay.start(options, modules);
+  const first = await SleeveOverlay.start(options, deps);
   t.after(() => first.close());
   const second = { ...options, port: 6784 };
-  await assert.rejects(SleeveOverlay.start(second, modules), { message: /in use by another/ });
+  await assert.rejects(SleeveOverlay.start(second, deps), { message: /in use by another/ });
 });
 
 test('closing the overlay frees the UDP port and makes later calls safe', async (t) => {
@@ -260,7 +260,7 @@ test('closing the overlay frees the UDP port and makes later calls safe', async 
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
   for (let round = 0; round < 2; round++) {
-    const overlay = await SleeveOverlay.start(options, modules);
+    const overlay = await SleeveOverlay.start(options, deps);
     assert.equal(overlay.tapName, 'wtap');
     assert.equal(overlay.port, 6783);
     assert.match(overlay.cryptoLibrary, /sodium/);
@@ -278,7 +278,7 @@ test('commands for unknown connections and an invalid address do not crash the e
   if (!hasPrerequisites(t)) return;
   const netns = addNetns(t, 'h');
   const options = { localPeer, port: 6783, tapName: 'wtap', netnsPath: netns.path };
-  const overlay = await SleeveOverlay.start(options, modules);
+  const overlay = await SleeveOverlay.start(options, deps);
   t.after(() => overlay.close());
   const failed: string[] = [];
   overlay.onEvent = (event) => {
@@ -310,14 +310,14 @@ test('the overlay opens its TAP device only after `openAfter` resolves, and fail
   const netns = addNetns(t, 'g');
   const options = { localPeer, port: 6783, tapName: 'weave-tap', netnsPath: netns.path };
   const refused = Promise.reject(new Error('no bridge'));
-  await assert.rejects(SleeveOverlay.start(options, { ...modules, openAfter: refused }), {
+  await assert.rejects(SleeveOverlay.start(options, { ...deps, openAfter: refused }), {
     message: 'no bridge',
   });
   let allow = (): void => {};
   const openAfter = new Promise<void>((resolve) => {
     allow = resolve;
   });
-  const starting = SleeveOverlay.start(options, { ...modules, openAfter });
+  const starting = SleeveOverlay.start(options, { ...deps, openAfter });
   const [, before] = await run(netns, 'ip', 'link', 'show');
   assert.ok(!before.includes('weave-tap'), before);
   allow();

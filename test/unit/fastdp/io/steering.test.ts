@@ -6,14 +6,14 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { concatBytes } from '../../../../core/bytes.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { SharedMacs, Steering } from '../../../../fastdp/io/steering.js';
+import { QueueSteering, SharedMacs } from '../../../../fastdp/io/steering.js';
 import {
   ethernet,
   ipv4Packet,
   ipv6Packet,
   MAC_A,
-  MAC_ALL,
   MAC_B,
+  MAC_BROADCAST,
 } from '../../../sim/world/frames.js';
 import { arp, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { requireBpf } from '../../../support/requirements.js';
@@ -22,7 +22,7 @@ const [A, B] = [NAME_A as PeerName, NAME_B as PeerName];
 const FLOWS = 240;
 
 function setUp(t: TestContext) {
-  const steering = new Steering();
+  const steering = new QueueSteering();
   t.after(() => steering.close());
   const macs = new SharedMacs(A, steering.handles);
   macs.placed(MAC_A, A);
@@ -82,7 +82,7 @@ test('frames other than TCP or UDP unicast from a local to a remote MAC go to qu
   };
   const others = {
     ARP: arp(MAC_A),
-    broadcast: ethernet(0x0800, inLane(4).subarray(14), MAC_A, MAC_ALL),
+    broadcast: ethernet(0x0800, inLane(4).subarray(14), MAC_A, MAC_BROADCAST),
     'unknown destination': changed(4, 5, 9),
     'unknown source': changed(4, 11, 9),
     'source elsewhere': ethernet(0x0800, inLane(4).subarray(14), MAC_B, MAC_B),

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { type Family, parseIp } from '../../../../core/ip.js';
-import { type Way, wayTo } from '../../../../core/socket-address.js';
+import { createUnderlayPath, type UnderlayPath } from '../../../../core/socket-address.js';
 import { UdpPort } from '../../../../fastdp/io/udp-port.js';
 import type { SendFailure } from '../../../../fastdp/port-interfaces.js';
 import { Errno } from '../../../../sys/libc.js';
@@ -11,7 +11,7 @@ import { PollSet } from '../../../../sys/poll.js';
 import { ReceiveBatch } from '../../../../sys/udp/receive-batch.js';
 import { ANY_ADDRESS, UdpPair } from '../../../../sys/udp/udp-pair.js';
 import { requireIpv6, requireNetns } from '../../../support/requirements.js';
-import { addNetns, cable } from '../../sys/netns-lab.js';
+import { addNetns, addVethPair } from '../../sys/netns-lab.js';
 
 const LOOPBACK = { 4: parseIp('127.0.0.1'), 6: parseIp('::1') };
 
@@ -21,7 +21,7 @@ function open(t: TestContext, family: Family, port = 0): UdpPair {
   return pair;
 }
 
-function send(port: UdpPort, bytes: number, fill: number, way: Way, connId: number): void {
+function send(port: UdpPort, bytes: number, fill: number, way: UnderlayPath, connId: number): void {
   const at = port.reserve(bytes);
   port.arena.fill(fill, at, at + bytes);
   port.commit(bytes, bytes, way, true, connId);
@@ -32,7 +32,7 @@ test('interleaved datagrams to IPv4 and IPv6 hosts are sent as one ordered batch
   const port = new UdpPort([open(t, 4), open(t, 6)]);
   const hosts = ([4, 4, 6, 6] as const).map((family) => open(t, family));
   const ways = hosts.map((host) =>
-    wayTo({ ip: LOOPBACK[host.family], port: host.port }, LOOPBACK[host.family]),
+    createUnderlayPath({ ip: LOOPBACK[host.family], port: host.port }, LOOPBACK[host.family]),
   );
   for (let number = 1; number <= 12; number++) {
     for (const [connId, way] of ways.entries()) send(port, 900, number, way, connId);
@@ -55,14 +55,15 @@ test('interleaved datagrams to IPv4 and IPv6 hosts are sent as one ordered batch
 test('an oversized datagram is reported as EMSGSIZE with the path MTU of its route', (t) => {
   if (!requireNetns(t) || !requireIpv6(t)) return;
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
-  cable(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24', 1400);
+  addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24', 1400);
   left.ip('addr', 'add', 'fd08::1/64', 'dev', 'e0', 'nodad');
   left.ip('route', 'add', 'fd09::/64', 'via', 'fd08::2', 'mtu', '1300');
   const failures: SendFailure[] = [];
   withNetns(left.path, () => {
     const port = new UdpPort([open(t, 4), open(t, 6)]);
     port.onSendFailure = (failure) => failures.push(failure);
-    const to = (ip: string, from: string) => wayTo({ ip: parseIp(ip), port: 6783 }, parseIp(from));
+    const to = (ip: string, from: string) =>
+      createUnderlayPath({ ip: parseIp(ip), port: 6783 }, parseIp(from));
     send(port, 1500, 0, to('10.8.0.2', '10.8.0.1'), 1);
     send(port, 1500, 0, to('fd08::2', 'fd08::1'), 2);
     send(port, 1500, 0, to('fd09::2', 'fd08::1'), 3);

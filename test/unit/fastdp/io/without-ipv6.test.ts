@@ -30,9 +30,9 @@ overlay.prepare({ ...common, ...clear, connId: 2, localIp: 'fd00::1', remoteIp: 
 test('a host without IPv6 logs one notice and continues over IPv4', async (t) => {
   const uml = requireUserModeLinux(t);
   if (uml === null) return;
-  const modules = ['lib/crc-ccitt.ko', 'drivers/net/tun.ko', 'net/ipv6/ipv6.ko disable=1'];
+  const deps = ['lib/crc-ccitt.ko', 'drivers/net/tun.ko', 'net/ipv6/ipv6.ko disable=1'];
   const script = [
-    ...modules.map((module) => `insmod ${uml.modules}/kernel/${module}`),
+    ...deps.map((module) => `insmod ${uml.modules}/kernel/${module}`),
     `cat > /run/program.mjs <<'END'${PROGRAM}END`,
     `${process.execPath} /run/program.mjs 2>&1`,
   ];

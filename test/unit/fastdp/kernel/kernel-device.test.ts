@@ -12,7 +12,7 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { release } from 'node:os';
 import { type TestContext, test } from 'node:test';
-import { type Family, familyOf, type Ip, isIpv6, parseIp } from '../../../../core/ip.js';
+import { type Family, type Ip, ipFamily, isIpv6, parseIp } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import {
   GSO_TCPV4,
@@ -25,11 +25,11 @@ import { KernelTables } from '../../../../fastdp/kernel/io/kernel-tables.js';
 import { KernelAddressTable } from '../../../../fastdp/kernel/io/mac-map.js';
 import { avoidFaultyChecksums } from '../../../../fastdp/kernel/io/nic-checksum-faults.js';
 import type { KernelRoute } from '../../../../fastdp/kernel/kernel-paths.js';
-import { HANDED_UP_BYTES, makeVni } from '../../../../fastdp/kernel/map-layout.js';
+import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/map-layout.js';
 import { BpfProgram } from '../../../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../../../sys/bpf/bpf-assembler.js';
 import { tcxPrograms } from '../../../../sys/bpf/tcx.js';
-import { completesChecksums } from '../../../../sys/ethernet/ethtool.js';
+import { hasTxChecksumOffload } from '../../../../sys/ethernet/ethtool.js';
 import { sendFrame } from '../../../../sys/ethernet/packet-socket.js';
 import { Tap } from '../../../../sys/ethernet/tap.js';
 import { libc } from '../../../../sys/libc.js';
@@ -48,7 +48,7 @@ import {
   tcp,
   udp,
 } from '../../../support/traffic/frames.js';
-import { addNetns, cable, sysctl, type TestNetns } from '../../sys/netns-lab.js';
+import { addNetns, addVethPair, sysctl, type TestNetns } from '../../sys/netns-lab.js';
 
 const PORT = 6784;
 const UNDERLAYS = { 4: '192.0.2.', 6: 'fd00::' } as const;
@@ -73,7 +73,7 @@ function addSide(t: TestContext, role: string, number: number, family: Family = 
   const pod = addNetns(t, `${role}p`);
   host.ip('link', 'add', 'weave', 'mtu', '1376', 'type', 'bridge', 'mcast_snooping', '0');
   const mac = `02:00:00:00:00:0${number}`;
-  cable(host, 'pod', null, pod, 'eth0', null, 1376);
+  addVethPair(host, 'pod', null, pod, 'eth0', null, 1376);
   pod.ip('link', 'set', 'eth0', 'address', mac);
   pod.ip('addr', 'add', `10.40.0.${number}/24`, 'dev', 'eth0');
   sysctl(host.name, 'net.ipv6.conf.all.disable_ipv6', '1');
@@ -99,7 +99,7 @@ function addSide(t: TestContext, role: string, number: number, family: Family = 
 
 function twoSides(t: TestContext, family: Family = 4): [Side, Side] {
   const [a, b] = [addSide(t, 'a', 1, family), addSide(t, 'b', 2, family)] as const;
-  cable(a.host, 'eth0', null, b.host, 'eth0', null);
+  addVethPair(a.host, 'eth0', null, b.host, 'eth0', null);
   for (const { host, ip } of [a, b]) addUnderlayAddress(host, ip);
   a.pod.ip('neigh', 'add', '10.40.0.2', 'lladdr', '02:00:00:00:00:02', 'dev', 'eth0');
   b.pod.ip('neigh', 'add', '10.40.0.1', 'lladdr', '02:00:00:00:00:01', 'dev', 'eth0');
@@ -115,7 +115,7 @@ function addUnderlayAddress(host: TestNetns, ip: Ip): void {
 
 function routeTo(from: Side, to: Side): KernelRoute {
   const vni = from.mac < to.mac ? makeVni(SHORT_A, SHORT_B) : makeVni(SHORT_B, SHORT_A);
-  const maxFrameBytes = MAX_FRAME_BYTES[familyOf(to.ip)];
+  const maxFrameBytes = MAX_FRAME_BYTES[ipFamily(to.ip)];
   return { remoteIp: to.ip, localIp: from.ip, vni, maxFrameBytes };
 }
 
@@ -143,7 +143,7 @@ function pings(from: Side, to: number, ...options: string[]): number {
 function framesOf(netns: TestNetns, name: string): number {
   return withNetns(netns.path, () => {
     const netlink = new RouteNetlink();
-    const { frames = 0 } = netlink.received().get(name) ?? {};
+    const { frames = 0 } = netlink.receiveCounters().get(name) ?? {};
     netlink.close();
     return frames;
   });
@@ -216,7 +216,7 @@ for (const family of [4, 6] as const) {
     b.addresses.deleteAddress(a.mac);
     assert.equal(pings(a, 2), 0);
     const [frame] = readFrames(b);
-    assert.equal(frame?.length, HANDED_UP_BYTES + 98);
+    assert.equal(frame?.length, PUNT_HEADER_BYTES + 98);
     const view = new DataView((frame as Uint8Array).buffer);
     assert.equal(view.getUint32(0) + view.getUint16(4), 0);
     assert.equal(view.getUint32(6), 0);
@@ -319,7 +319,7 @@ test('frames that the router writes to the TAP device reach the bridge', (t) => 
   b.addresses.deleteAddress(a.mac);
   assert.equal(pings(a, 2), 0);
   const memory = new Memory(2048);
-  const frame = (readFrames(b)[0] as Uint8Array).subarray(HANDED_UP_BYTES);
+  const frame = (readFrames(b)[0] as Uint8Array).subarray(PUNT_HEADER_BYTES);
   memory.bytes.set(frame);
   b.addresses.setAddress(a.mac, SHORT_A);
   const before = a.tables.traffic(SHORT_B).framesReceived;
@@ -497,7 +497,7 @@ test('disables VXLAN checksum offload when the NIC driver is known to corrupt ch
       }
     });
   const isOffloaded = (): boolean =>
-    withNetns(a.host.path, () => completesChecksums('vethwe-vxlan'));
+    withNetns(a.host.path, () => hasTxChecksumOffload('vethwe-vxlan'));
   // The veth pair between the hosts stands in for the faulty NIC.
   assert.equal(avoid(PORT, 'vmxnet3'), null);
   assert.equal(avoid(4789, 'veth'), null, 'every card knows the standard port');

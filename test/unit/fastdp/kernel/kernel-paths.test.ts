@@ -7,14 +7,14 @@ import { test } from 'node:test';
 import { type Ip, parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  type Frames,
-  type KernelPair,
+  type FrameCounts,
   KernelPaths,
   type KernelRoute,
-  LINGER_MS,
-  type NotedHeartbeats,
+  PATH_LINGER_MS,
+  PATH_REPLACE_DELAY_MS,
   type PathTables,
-  REPLACE_MS,
+  type RecordedHeartbeats,
+  type VxlanSender,
 } from '../../../../fastdp/kernel/kernel-paths.js';
 import { makeVni } from '../../../../fastdp/kernel/map-layout.js';
 import type { OverlayEvent, OverlayPeering } from '../../../../mesh/overlay.js';
@@ -34,7 +34,7 @@ const UNSPECIFIED_IP = parseIp('0.0.0.0');
 class Tables implements PathTables {
   readonly routes = new Map<number, KernelRoute>();
   readonly pairs = new Map<string, number>();
-  readonly noted = new Map<bigint, NotedHeartbeats>();
+  readonly noted = new Map<bigint, RecordedHeartbeats>();
   readonly frames = { framesSent: 0, framesReceived: 0 };
 
   setRoute(shortId: number, route: KernelRoute): void {
@@ -45,11 +45,11 @@ class Tables implements PathTables {
     this.routes.delete(shortId);
   }
 
-  allow({ remoteIp, vni }: KernelPair, shortId: number): void {
+  allow({ remoteIp, vni }: VxlanSender, shortId: number): void {
     this.pairs.set(`${remoteIp} ${vni}`, shortId);
   }
 
-  refuse({ remoteIp, vni }: KernelPair): void {
+  refuse({ remoteIp, vni }: VxlanSender): void {
     this.pairs.delete(`${remoteIp} ${vni}`);
   }
 
@@ -61,11 +61,11 @@ class Tables implements PathTables {
     this.noted.delete(uid);
   }
 
-  heartbeats(uid: bigint): NotedHeartbeats | null {
+  heartbeats(uid: bigint): RecordedHeartbeats | null {
     return this.noted.get(uid) ?? null;
   }
 
-  traffic(): Frames {
+  traffic(): FrameCounts {
     return { ...this.frames };
   }
 }
@@ -390,7 +390,7 @@ test('a kernel path in a trusted subnet ignores heartbeats from a different addr
   const connId = network.connect({ isPinned: true });
   network.run(1_000);
   const { a } = network;
-  const noted = a.tables.noted.get(BigInt(connId)) as NotedHeartbeats;
+  const noted = a.tables.noted.get(BigInt(connId)) as RecordedHeartbeats;
   a.tables.noted.set(BigInt(connId), { ...noted, count: noted.count + 1, remoteIp: ipOf(C) });
   a.paths.handleTimeout(network.nowMs);
   assert.equal(routeTo(a)?.remoteIp, ipOf(B));
@@ -422,12 +422,12 @@ test('a kernel path survives the loss of its connection and a restart of the rem
   a.paths.stop(first, network.nowMs);
   b.paths = network.makePaths(b);
   b.paths.inherit(new Map(b.tables.routes), [{ remoteIp: ipOf(C), vni: 7 }], network.nowMs);
-  network.run(REPLACE_MS * 2);
+  network.run(PATH_REPLACE_DELAY_MS * 2);
   assert.ok(routeTo(a), 'nothing else leads there');
   assert.deepEqual(routeTo(b), before);
   network.connect();
   assert.ok(routeTo(a));
-  network.run(LINGER_MS * 2);
+  network.run(PATH_LINGER_MS * 2);
   assert.ok(routeTo(a));
   assert.ok(routeTo(b));
 });
@@ -452,12 +452,12 @@ test('a kernel path without a connection is removed when another route appears o
   network.run(1_000);
   network.stop(second);
   network.learn(a, [[B, C]]);
-  network.run(REPLACE_MS - 2_000);
+  network.run(PATH_REPLACE_DELAY_MS - 2_000);
   assert.ok(routeTo(a), 'the other end may be back in a moment');
   network.run(4_000);
   assert.equal(routeTo(a), undefined);
   assert.ok(routeTo(b));
-  network.run(LINGER_MS + 10_000);
+  network.run(PATH_LINGER_MS + 10_000);
   assert.equal(b.tables.routes.size, 0);
   assert.equal(b.tables.pairs.size, 0);
   assert.equal(b.paths.nextTimeout(), null);

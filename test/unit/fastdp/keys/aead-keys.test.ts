@@ -8,15 +8,15 @@ import { toHex } from '../../../../core/bytes.js';
 import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
-import { type Opened, ReceiveKeys, SendKeys } from '../../../../fastdp/keys/aead-keys.js';
-import { type Direction, deriveEpochKeys } from '../../../../fastdp/keys/epoch-keys.js';
+import { type DecryptResult, ReceiveKeys, SendKeys } from '../../../../fastdp/keys/aead-keys.js';
+import { deriveEpochKeys, type KeyDirection } from '../../../../fastdp/keys/epoch-keys.js';
 import { readU16, writeU16, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
 import { loadAead } from '../../../../sys/crypto/load-aead.js';
 import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 import { RecordingAead } from '../fake-aead.js';
 
 const aead = loadAead();
-const direction: Direction = {
+const direction: KeyDirection = {
   cipher: 'aes-256-gcm',
   lane: 0,
   connectionUid: 99n,
@@ -118,23 +118,23 @@ test('datagrams in flight during a rekey can still be decrypted', () => {
 
 test('a key is exhausted after 2^40 bytes or 2^30 datagrams', () => {
   // Use a no-op cipher, because real encryption would take hours.
-  const idle = { seal: () => {}, sealGroup: () => {}, destroy: () => {} };
+  const idle = { seal: () => {}, sealBatch: () => {}, destroy: () => {} };
   const make = (): KeyEndpoints => new KeyEndpoints({ ...aead, makeSealer: () => idle });
   const buffer = new Uint8Array(64 * 64);
   const bytes = make();
   for (let i = 0; i < 2 ** 10; i++) {
-    assert.equal(bytes.send.isWornOut, false);
+    assert.equal(bytes.send.isExhausted, false);
     bytes.send.seal(buffer, 0, 2 ** 30);
   }
-  assert.equal(bytes.send.isWornOut, true);
+  assert.equal(bytes.send.isExhausted, true);
   bytes.changeKey();
-  assert.equal(bytes.send.isWornOut, false);
+  assert.equal(bytes.send.isExhausted, false);
   const datagrams = make();
   for (let i = 0; i < 2 ** 10; i++) {
-    assert.equal(datagrams.send.isWornOut, false);
+    assert.equal(datagrams.send.isExhausted, false);
     datagrams.send.sealGroup(buffer, 0, 2 ** 20, 0, 1, 1);
   }
-  assert.equal(datagrams.send.isWornOut, true);
+  assert.equal(datagrams.send.isExhausted, true);
 });
 
 test('batch decryption accepts the current or previous key and authenticates each datagram separately', () => {
@@ -149,7 +149,7 @@ test('batch decryption accepts the current or previous key and authenticates eac
     assert.ok(results[0] !== 0, 'opened as a group');
     return texts.map((_, i) => {
       const bytes = Math.min(STRIDE, buffer.length - i * STRIDE);
-      return receive.open(buffer, i * STRIDE, bytes, results[i] as Opened);
+      return receive.open(buffer, i * STRIDE, bytes, results[i] as DecryptResult);
     });
   };
   const forged = Buffer.from(group);

@@ -4,10 +4,10 @@ import { createHmac } from 'node:crypto';
 import { test } from 'node:test';
 import { concatBytes, toHex, utf8 } from '../../../../core/bytes.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { type Direction, deriveEpochKeys } from '../../../../fastdp/keys/epoch-keys.js';
+import { deriveEpochKeys, type KeyDirection } from '../../../../fastdp/keys/epoch-keys.js';
 import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
 
-const direction: Direction = {
+const direction: KeyDirection = {
   cipher: 'aes-256-gcm',
   lane: 0,
   connectionUid: 0x0102_0304_0506_0708n,

@@ -23,10 +23,10 @@ const FRAME = Uint8Array.from({ length: 60 }, (_, i) => i);
 const [A, B] = [NAME_A as PeerName, NAME_B as PeerName];
 
 function ends(factory: AeadFactory = aead): [PairKeys, PairKeys] {
-  const modules = { aead: factory };
+  const deps = { aead: factory };
   return [
-    new PairKeys({ localPeer: A, remotePeer: B }, modules),
-    new PairKeys({ localPeer: B, remotePeer: A }, modules),
+    new PairKeys({ localPeer: A, remotePeer: B }, deps),
+    new PairKeys({ localPeer: B, remotePeer: A }, deps),
   ];
 }
 

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { ReplayWindow, WINDOW_SPAN } from '../../../../fastdp/keys/replay-window.js';
+import { REPLAY_WINDOW_SIZE, ReplayWindow } from '../../../../fastdp/keys/replay-window.js';
 
 function offer(window: ReplayWindow, number: number): boolean {
   if (!window.isFresh(number)) return false;
@@ -11,9 +11,9 @@ function offer(window: ReplayWindow, number: number): boolean {
 }
 
 test('the replay window covers at least 65,536 datagrams', () => {
-  assert.ok(WINDOW_SPAN >= 65_536);
+  assert.ok(REPLAY_WINDOW_SIZE >= 65_536);
   const window = new ReplayWindow();
-  assert.ok(offer(window, WINDOW_SPAN));
+  assert.ok(offer(window, REPLAY_WINDOW_SIZE));
   assert.ok(!offer(window, 0), 'one too old');
   assert.ok(offer(window, 1), 'just inside');
   assert.ok(!offer(window, 1));
@@ -39,8 +39,8 @@ test('the replay window matches a reference model for any order of counters', ()
   const moves = fc.array(
     fc.oneof(
       fc.integer({ min: -40, max: 40 }),
-      fc.integer({ min: -WINDOW_SPAN - 40, max: WINDOW_SPAN + 40 }),
-      fc.constantFrom(-WINDOW_SPAN, 1 - WINDOW_SPAN, WINDOW_SPAN, 31, 32, 33),
+      fc.integer({ min: -REPLAY_WINDOW_SIZE - 40, max: REPLAY_WINDOW_SIZE + 40 }),
+      fc.constantFrom(-REPLAY_WINDOW_SIZE, 1 - REPLAY_WINDOW_SIZE, REPLAY_WINDOW_SIZE, 31, 32, 33),
       fc.integer({ min: 0, max: 1 << 26 }),
     ),
     { maxLength: 100 },
@@ -53,7 +53,7 @@ test('the replay window matches a reference model for any order of counters', ()
       let number = start;
       for (const step of steps) {
         number = Math.max(0, Math.min(2 ** 32 - 1, number + step));
-        const expected = highest - number < WINDOW_SPAN && !seen.has(number);
+        const expected = highest - number < REPLAY_WINDOW_SIZE && !seen.has(number);
         assert.equal(offer(window, number), expected, `${number} after ${highest}`);
         if (!expected) continue;
         seen.add(number);

@@ -6,11 +6,11 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
-import { Traffic } from '../../../../fastdp/counters.js';
-import { ContactFrame } from '../../../../fastdp/link/contact-interface.js';
+import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
+import { ReachabilityFrame } from '../../../../fastdp/link/contact-interface.js';
 import { SLOW_HEARTBEAT_MS } from '../../../../fastdp/link/legacy/heartbeats.js';
 import {
-  DOUBT_MS,
+  LINK_DOWN_REPORT_MS,
   type LinkAction,
   LinkLifecycle,
   type LinkLifecycleOptions,
@@ -25,17 +25,21 @@ const at = (port: number, ip = '198.51.100.2'): SocketAddress =>
 const SOURCE = at(0, '198.51.100.1');
 
 function make(remotePort: number, cipher: DataCipher = 'none'): LinkLifecycle {
-  const options = { connectionUid: UID, cipher, source: SOURCE, isOurs: false };
-  return new LinkLifecycle({ ...options, traffic: new Traffic(), remote: at(remotePort) });
+  const options = { connectionUid: UID, cipher, source: SOURCE, isV3Peer: false };
+  return new LinkLifecycle({
+    ...options,
+    traffic: new PeerTrafficCounters(),
+    remote: at(remotePort),
+  });
 }
 
 function makeV3Link(options: Partial<LinkLifecycleOptions> = {}): LinkLifecycle {
-  const needed = { connectionUid: UID, cipher: 'none', source: SOURCE, isOurs: true } as const;
+  const needed = { connectionUid: UID, cipher: 'none', source: SOURCE, isV3Peer: true } as const;
   const roundTripMs = (): number => 10;
   return new LinkLifecycle({
     ...needed,
     roundTripMs,
-    traffic: new Traffic(),
+    traffic: new PeerTrafficCounters(),
     remote: at(6783),
     ...options,
   });
@@ -45,7 +49,7 @@ const hear = (
   link: LinkLifecycle,
   from: SocketAddress,
   nowMs: number,
-  frameBytes: number = ContactFrame.heartbeat,
+  frameBytes: number = ReachabilityFrame.heartbeat,
 ): boolean => link.handleContact(frameBytes, HIGH, LOW, from, nowMs);
 
 function actions(lifecycle: LinkLifecycle): LinkAction[] {
@@ -94,7 +98,7 @@ test('ignores heartbeats from a different address family', () => {
 
 const probedEndpoints = (link: LinkLifecycle): string[] =>
   actions(link).flatMap((next) =>
-    next.type === 'send-contact' && next.frameBytes === ContactFrame.question
+    next.type === 'send-contact' && next.frameBytes === ReachabilityFrame.question
       ? [`${next.way.remote.ip}:${next.way.remote.port}`]
       : [],
   );
@@ -118,13 +122,13 @@ test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint d
   );
   runTo(link, 1_000);
   assert.ok(probedEndpoints(link).includes('2001:db8::2:6783'));
-  hear(link, at(6783, '2001:db8::2'), 1_010, ContactFrame.answer);
+  hear(link, at(6783, '2001:db8::2'), 1_010, ReachabilityFrame.answer);
   assert.equal(link.state, 'established');
   assert.deepEqual(link.way, { remote: others[0], source: null });
   const heartbeats = actions(link).filter((next) => next.type === 'send-contact');
   assert.deepEqual(
     heartbeats.map(({ frameBytes }) => frameBytes),
-    [ContactFrame.heartbeat],
+    [ReachabilityFrame.heartbeat],
     'the other end takes the same way',
   );
 });
@@ -132,7 +136,7 @@ test('a link falls back to an alternative IPv6 endpoint when the IPv4 endpoint d
 test('probes a new remote port, with backoff, when frames arrive from that port', () => {
   const link = makeV3Link();
   link.confirm(0);
-  hear(link, at(6783), 10, ContactFrame.answer);
+  hear(link, at(6783), 10, ReachabilityFrame.answer);
   actions(link);
   const asks = (port: number, nowMs: number): number => {
     link.handleOtherPort(at(port), nowMs);
@@ -142,7 +146,7 @@ test('probes a new remote port, with backoff, when frames arrive from that port'
   // Probes repeat with backoff, because one may be lost or the peer may keep sending from two
   // ports.
   assert.deepEqual([asks(40_001, 2_000), asks(40_001, 3_000)], [1, 0]);
-  hear(link, at(40_001), 3_100, ContactFrame.answer);
+  hear(link, at(40_001), 3_100, ReachabilityFrame.answer);
   assert.equal(link.way?.remote.port, 40_001);
   assert.equal(asks(40_002, 4_100), 1);
 });
@@ -151,9 +155,13 @@ test('probes a new remote port, with backoff, when frames arrive from that port'
  * Simulates a workload that sends every 100 ms. Returns the time at which the link was declared
  * down, or null if it stayed up.
  */
-function lossOf(link: LinkLifecycle, traffic: Traffic, answers: () => boolean): number | null {
+function lossOf(
+  link: LinkLifecycle,
+  traffic: PeerTrafficCounters,
+  answers: () => boolean,
+): number | null {
   link.confirm(0);
-  hear(link, at(6783), 0, ContactFrame.answer);
+  hear(link, at(6783), 0, ReachabilityFrame.answer);
   for (let ms = 0; ms < 60_000; ms += 50) {
     traffic.framesSent += ms % 100 === 0 ? 1 : 0;
     if (ms % 250 === 0) link.watch(ms);
@@ -165,7 +173,7 @@ function lossOf(link: LinkLifecycle, traffic: Traffic, answers: () => boolean): 
 }
 
 test('a dead link is declared down within a second, but a lossy link stays up', () => {
-  const traffic = new Traffic();
+  const traffic = new PeerTrafficCounters();
   const deadMs = lossOf(makeV3Link({ traffic }), traffic, () => false);
   assert.ok(deadMs !== null && deadMs <= 1_000, `${deadMs} ms`);
   let probes = 0;
@@ -178,11 +186,11 @@ test('a dead link is declared down within a second, but a lossy link stays up', 
 test('probes the neighbour when sent frames get no frames in return', () => {
   const probe = { datagramsReceived: 1 };
   const frames = { datagramsReceived: 1, framesReceived: 1 };
-  const probesAfter = (heard: Partial<Traffic>, isOptional = false): number => {
-    const traffic = new Traffic();
+  const probesAfter = (heard: Partial<PeerTrafficCounters>, isOptional = false): number => {
+    const traffic = new PeerTrafficCounters();
     const link = makeV3Link({ traffic, isOptional });
     link.confirm(0);
-    hear(link, at(6783), 0, ContactFrame.answer);
+    hear(link, at(6783), 0, ReachabilityFrame.answer);
     actions(link);
     Object.assign(traffic, { framesSent: 1 }, heard);
     for (const ms of [250, 500]) link.watch(ms);
@@ -195,10 +203,10 @@ test('probes the neighbour when sent frames get no frames in return', () => {
 });
 
 test('an idle link sends about two keepalive probes per minute', () => {
-  const traffic = new Traffic();
+  const traffic = new PeerTrafficCounters();
   const link = makeV3Link({ traffic, isLeader: true });
   link.confirm(0);
-  hear(link, at(6783), 0, ContactFrame.answer);
+  hear(link, at(6783), 0, ReachabilityFrame.answer);
   actions(link);
   let count = 0;
   for (let ms = 0; ms < 600_000; ms += 100) {
@@ -247,8 +255,8 @@ test('a link fails 60 s after the last heartbeat', () => {
 });
 
 test('kernel fragmentation is trusted from an acknowledged fragmentation probe until the next probe', () => {
-  const traffic = new Traffic();
-  const lifecycle = makeV3Link({ traffic, isOurs: false });
+  const traffic = new PeerTrafficCounters();
+  const lifecycle = makeV3Link({ traffic, isV3Peer: false });
   lifecycle.confirm(0);
   hear(lifecycle, at(6783), 0);
   lifecycle.handleControl(2, new Uint8Array(0), 1);
@@ -351,9 +359,9 @@ test('a link that works in only one direction stays in probing and reports which
     [called, /^no UDP datagrams received from 198\.51\.100\.2; .*open on this host/],
     [silent, /^no UDP datagrams received from 198\.51\.100\.2:6783; .*open on both hosts/],
   ] as const) {
-    lifecycle.handleTimeout(DOUBT_MS);
+    lifecycle.handleTimeout(LINK_DOWN_REPORT_MS);
     assert.match(reasons(lifecycle).join('|'), reason);
-    lifecycle.handleTimeout(2 * DOUBT_MS);
+    lifecycle.handleTimeout(2 * LINK_DOWN_REPORT_MS);
     assert.deepEqual(reasons(lifecycle), [], 'said once');
     assert.equal(lifecycle.state, 'probing');
   }

@@ -2,22 +2,22 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RoundTripMeter } from '../../../../fastdp/link/round-trip-meter.js';
-import { Network, setRoutes } from '../../../sim/world/data-planes.js';
+import { DataPlaneNetwork, setRoutes } from '../../../sim/world/data-planes.js';
 import {
   ALL_CIPHERS,
-  greet,
+  type DataPlanePair,
+  exchangeArp,
   KEY,
   NAME_A,
   NAME_B,
-  type Pair,
   pair,
   udp,
 } from '../../../sim/world/two-planes.js';
 
-const linkOf = ({ network, a }: Pair) => a.plane.status(network.nowMs).links[0];
+const linkOf = ({ network, a }: DataPlanePair) => a.plane.status(network.nowMs).links[0];
 
 /** Sends one workload frame every 500 ms for the given duration. */
-function sendTraffic({ network, a }: Pair, forMs: number): void {
+function sendTraffic({ network, a }: DataPlanePair, forMs: number): void {
   for (let ms = 0; ms < forMs; ms += 500) {
     network.capture(a, udp(100, true));
     network.run(500);
@@ -27,7 +27,7 @@ function sendTraffic({ network, a }: Pair, forMs: number): void {
 test('measures the RTT to every neighbour, using control message replies for legacy peers', () => {
   for (const cipher of ALL_CIPHERS) {
     const here = pair(cipher);
-    greet(here);
+    exchangeArp(here);
     sendTraffic(here, 60_000);
     const link = linkOf(here);
     assert.equal(link?.roundTripMs, 2, `${cipher}: a millisecond each way`);
@@ -40,7 +40,7 @@ test('measures the RTT to every neighbour, using control message replies for leg
 });
 
 test('an idle host sends no latency probes and rarely wakes up', () => {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const hub = network.addNode(NAME_A);
   const others = [1, 2, 3, 4, 5, 6].map((i) => network.addNode(NAME_B + i));
   for (const other of others) {
@@ -67,7 +67,7 @@ test('an idle host sends no latency probes and rarely wakes up', () => {
 
 test('measured loss tracks the underlay loss and returns to zero after recovery', () => {
   const here = pair('aes-256-gcm');
-  greet(here);
+  exchangeArp(here);
   here.network.underlay.loss = 0.2;
   sendTraffic(here, 5 * 60_000);
   const { lost = 0, probes = 1 } = linkOf(here) ?? {};
@@ -115,13 +115,13 @@ test('rate-limits replies to a ping flood', () => {
 test('detects corrupted UDP GSO batches without mistaking random loss for corruption', () => {
   const sends = (breaksGroups: boolean, loss: number, seconds: number, isLarge = true) => {
     const here = pair('aes-256-gcm');
-    greet(here);
+    exchangeArp(here);
     Object.assign(here.network.underlay, { breaksGroups, loss });
-    let loser = here.a.plane.pollGroupLoser();
+    let loser = here.a.plane.pollGsoLossPeer();
     for (let i = 0; i < seconds && loser === null; i++) {
       here.network.capture(here.a, udp(isLarge ? 1300 : 100, true));
       here.network.run(1000);
-      loser = here.a.plane.pollGroupLoser();
+      loser = here.a.plane.pollGsoLossPeer();
     }
     return loser;
   };

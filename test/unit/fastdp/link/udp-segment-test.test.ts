@@ -1,7 +1,7 @@
 /** Tests that loss caused by broken UDP GSO is distinguished from ordinary packet loss. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { GROUP_PROBES, UdpSegmentTest } from '../../../../fastdp/link/udp-segment-test.js';
+import { GSO_PROBE_COUNT, UdpSegmentTest } from '../../../../fastdp/link/udp-segment-test.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 
 /**
@@ -19,7 +19,7 @@ function run(days: number, isLost: (isGrouped: boolean, place: number) => boolea
       continue;
     }
     const { firstNumber, isGrouped } = probes;
-    for (let i = 0; i < GROUP_PROBES; i++) {
+    for (let i = 0; i < GSO_PROBE_COUNT; i++) {
       if (!isLost(isGrouped, i)) groups.handleAnswer(firstNumber + i);
     }
     nowMs += 500;

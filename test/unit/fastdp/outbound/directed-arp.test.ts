@@ -4,17 +4,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PATIENCE_MS } from '../../../../fastdp/outbound/directed-arp.js';
+import { ARP_REPLY_TIMEOUT_MS } from '../../../../fastdp/outbound/directed-arp.js';
 import { writeU16, writeU32, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
-import { Network, type Node, setRoutes } from '../../../sim/world/data-planes.js';
-import { ethernet, MAC_A, MAC_ALL, MAC_B, MAC_C } from '../../../sim/world/frames.js';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.js';
+import { ethernet, MAC_A, MAC_B, MAC_BROADCAST, MAC_C } from '../../../sim/world/frames.js';
 import { NAME_A, NAME_B, NAME_C } from '../../../sim/world/two-planes.js';
 
 /** A delay long enough that the next request is not treated as a retry. */
 const LATER_MS = 6_000;
 
 interface Workload {
-  readonly node: Node;
+  readonly node: DataPlaneNode;
   readonly mac: number;
   /** Host part of the workload's IPv4 and IPv6 addresses. */
   readonly host: number;
@@ -33,14 +33,14 @@ function arp(kind: number, mac: number, sender: number, to: number, target: numb
   message.set([0, 1, 8, 0, 6, 4, 0, kind]);
   writeU48(message, 8, mac);
   if (sender !== 0) writeU32(message, 14, 0xc000_0200 + sender);
-  writeU48(message, 18, to === MAC_ALL ? 0 : to);
+  writeU48(message, 18, to === MAC_BROADCAST ? 0 : to);
   writeU32(message, 24, 0xc000_0200 + target);
   return ethernet(0x0806, message, mac, to);
 }
 
 const ARP: Protocol = {
   name: 'ARP',
-  request: (mac, asker, target) => arp(1, mac, asker, MAC_ALL, target),
+  request: (mac, asker, target) => arp(1, mac, asker, MAC_BROADCAST, target),
   reply: (from, to) => arp(2, from.mac, from.host, to.mac, to.host),
 };
 
@@ -63,7 +63,7 @@ const NEIGHBOUR_DISCOVERY: Protocol = {
 };
 
 interface Fixture {
-  readonly network: Network;
+  readonly network: DataPlaneNetwork;
   readonly a: Workload;
   readonly b: Workload;
   readonly c: Workload;
@@ -76,9 +76,9 @@ interface Fixture {
  * workloads a and b.
  */
 function start(protocol: Protocol): Fixture {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const nodes = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name));
-  const [na, nb, nc] = nodes as [Node, Node, Node];
+  const [na, nb, nc] = nodes as [DataPlaneNode, DataPlaneNode, DataPlaneNode];
   const links = [[na, nb] as const, [nb, nc] as const, [na, nc] as const];
   setRoutes(network, links);
   for (const [x, y] of links) network.connect(x, y, null);
@@ -98,7 +98,7 @@ function start(protocol: Protocol): Fixture {
   return { network, a, b, c, send };
 }
 
-const destinationOf = ({ tap }: Node): number => {
+const destinationOf = ({ tap }: DataPlaneNode): number => {
   const [frame] = tap.frames as [Uint8Array];
   return Buffer.from(frame.buffer, frame.byteOffset).readUIntBE(0, 6);
 };
@@ -110,8 +110,8 @@ for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
     const { network, a, b, send } = start(protocol);
     assert.deepEqual(send(a, protocol.request(a.mac, 1, 2)), [1, 0]);
     assert.equal(destinationOf(b.node), b.mac);
-    assert.deepEqual(send(b, protocol.reply(b, a), 2 * PATIENCE_MS), [0, 0]);
-    assert.equal(a.node.plane.status(network.nowMs).ownersAsked, 1);
+    assert.deepEqual(send(b, protocol.reply(b, a), 2 * ARP_REPLY_TIMEOUT_MS), [0, 0]);
+    assert.equal(a.node.plane.status(network.nowMs).unicastArpRequests, 1);
   });
 
   test(`${name}: a quickly repeated request is flooded even if the first was answered`, () => {
@@ -130,7 +130,7 @@ for (const protocol of [ARP, NEIGHBOUR_DISCOVERY]) {
   test(`${name}: an unanswered unicast request is flooded, which finds an owner that moved silently`, () => {
     const { a, b, c, send } = start(protocol);
     const request = protocol.request(a.mac, 1, 2);
-    assert.deepEqual(send(a, request.slice(), 2 * PATIENCE_MS), [2, 1]);
+    assert.deepEqual(send(a, request.slice(), 2 * ARP_REPLY_TIMEOUT_MS), [2, 1]);
     assert.deepEqual(c.node.tap.frames, [request]);
     send(c, protocol.reply({ ...c, host: 2 }, a));
     // A repeated request is flooded, regardless of the cached owner.

@@ -10,7 +10,7 @@ import { ActivePeers } from '../../../../fastdp/active-peers.js';
 import { MulticastLinks } from '../../../../fastdp/outbound/multicast-links.js';
 import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
 import type { Routes } from '../../../../fastdp/routes.js';
-import { Network, type Node, setRoutes } from '../../../sim/world/data-planes.js';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.js';
 import { ethernet, ipv4Packet, MAC_A, MAC_B } from '../../../sim/world/frames.js';
 
 const GROUP = 0x0100_5e01_0203;
@@ -33,23 +33,23 @@ const REPORT = 0x16;
 const QUERY = 0x11;
 
 interface Mesh {
-  readonly network: Network;
-  readonly nodes: readonly Node[];
+  readonly network: DataPlaneNetwork;
+  readonly nodes: readonly DataPlaneNode[];
   /** Sends a frame from the first node and returns the letters of the nodes that deliver it. */
   readonly reached: (frame: Uint8Array) => string;
 }
 
 /** Builds a mesh of `count` nodes. Each link is a pair of node indices. */
 function meshOf(count: number, links: readonly (readonly [number, number])[]): Mesh {
-  const network = new Network();
+  const network = new DataPlaneNetwork();
   const nodes = Array.from({ length: count }, (_, i) => network.addNode(0x8200_0000_0001 + i));
-  const pairs = links.map(([a, b]) => [nodes[a], nodes[b]] as [Node, Node]);
+  const pairs = links.map(([a, b]) => [nodes[a], nodes[b]] as [DataPlaneNode, DataPlaneNode]);
   setRoutes(network, pairs);
   for (const [a, b] of pairs) network.connect(a, b, null);
   network.run(400);
   const reached = (frame: Uint8Array): string => {
     for (const { tap } of nodes) tap.frames.length = 0;
-    network.capture(nodes[0] as Node, frame);
+    network.capture(nodes[0] as DataPlaneNode, frame);
     network.run(5);
     return nodes.map(({ tap }, i) => ('abcdefgh'[i] as string).repeat(tap.frames.length)).join('');
   };
@@ -68,7 +68,7 @@ const star = (): Mesh =>
 
 test('multicast goes to subscribed hosts and to hosts whose subscriptions are unknown', () => {
   const { nodes, reached } = star();
-  const [a, b, c, d] = nodes as [Node, Node, Node, Node];
+  const [a, b, c, d] = nodes as [DataPlaneNode, DataPlaneNode, DataPlaneNode, DataPlaneNode];
   assert.equal(reached(stream()), 'bcd');
   a.plane.setGroups(b.name, [GROUP as Mac]);
   a.plane.setGroups(c.name, []);
@@ -97,11 +97,11 @@ test('link-local multicast, broadcast and non-IP multicast reach every host rega
 
 test('IGMP reports go only to hosts that receive all groups, and reach workloads only if delivery is enabled', () => {
   const { nodes, reached } = star();
-  const [a, b] = nodes as [Node, Node];
+  const [a, b] = nodes as [DataPlaneNode, DataPlaneNode];
   assert.equal(reached(igmp(REPORT)), 'bcd');
-  b.plane.hearReports(false);
+  b.plane.setReportDelivery(false);
   assert.equal(reached(igmp(REPORT)), 'cd');
-  b.plane.hearReports(true);
+  b.plane.setReportDelivery(true);
   a.plane.setGroups(b.name, [GROUP as Mac]);
   assert.equal(reached(igmp(REPORT)), 'cd');
   assert.equal(reached(igmp(QUERY)), 'bcd');
@@ -113,7 +113,7 @@ test('IGMP reports go only to hosts that receive all groups, and reach workloads
 
 test('snooped IGMP messages are passed to the control plane through a bounded queue', () => {
   const { network, nodes, reached } = star();
-  const { plane } = nodes[0] as Node;
+  const { plane } = nodes[0] as DataPlaneNode;
   const drainMessages = (): unknown[] => {
     const messages: unknown[] = [];
     for (let one = plane.pollGroupMessage(); one !== null; one = plane.pollGroupMessage()) {
@@ -132,7 +132,7 @@ test('snooped IGMP messages are passed to the control plane through a bounded qu
     { type: 'arrived', mac: MAC_B },
     { type: 'router', mac: MAC_B },
   ]);
-  for (let i = 0; i < 5_000; i++) network.capture(nodes[0] as Node, igmp(REPORT));
+  for (let i = 0; i < 5_000; i++) network.capture(nodes[0] as DataPlaneNode, igmp(REPORT));
   const many = drainMessages();
   assert.ok(many.length < 2_100, `${many.length} messages`);
   assert.deepEqual(many.at(-1), { type: 'missed' });
@@ -140,7 +140,7 @@ test('snooped IGMP messages are passed to the control plane through a bounded qu
 
 test('counts multicast traffic per workload and group', () => {
   const { network, nodes, reached } = star();
-  const [a, b, c] = nodes as [Node, Node, Node];
+  const [a, b, c] = nodes as [DataPlaneNode, DataPlaneNode, DataPlaneNode];
   a.plane.setGroups(b.name, [GROUP as Mac]);
   a.plane.setGroups(c.name, []);
   for (let i = 0; i < 300; i++) reached(stream());
@@ -175,7 +175,7 @@ test('a multicast flood is rate-limited only towards hosts that have not subscri
   groups.setNeeds(listener as PeerName, [GROUP as Mac]);
   const bytes = stream();
   const frame = parseFrame(new Frame(), bytes, 0, bytes.length);
-  const copies = (nowMs: number) => groups.wayOf(frame, localPeer, nowMs)?.length;
+  const copies = (nowMs: number) => groups.selectLinks(frame, localPeer, nowMs)?.length;
   // Two of the three copies go to hosts that have not subscribed. The limit for those is 200,000
   // per second.
   for (let i = 0; i < 100_000; i++) assert.equal(copies(0), 3);

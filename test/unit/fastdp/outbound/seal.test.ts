@@ -6,22 +6,27 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { Counters } from '../../../../fastdp/counters.js';
+import { DataPlaneCounters } from '../../../../fastdp/counters.js';
 import { DropReason } from '../../../../fastdp/drop-reason.js';
 import { openDatagram } from '../../../../fastdp/inbound/open.js';
 import { Link } from '../../../../fastdp/link/link.js';
-import { Sealer } from '../../../../fastdp/outbound/seal.js';
+import { DatagramSealer } from '../../../../fastdp/outbound/seal.js';
 import { splitRecords } from '../../../../fastdp/packet/datagram-layout.js';
 import type { DataCipher } from '../../../../mesh/overlay.js';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../../sim/world/data-planes.js';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
-import { datagramOf } from '../bytes.js';
+import { makeReceivedDatagram } from '../bytes.js';
 
 const LOCAL = 0x8200_0000_00ff as PeerName;
 const KEY = new Uint8Array(32).fill(3);
 
 /** Creates the local end of a link to a peer, or the peer's end if `outbound` is false. */
-function linkTo(index: number, outbound: boolean, cipher: DataCipher, counters: Counters): Link {
+function linkTo(
+  index: number,
+  outbound: boolean,
+  cipher: DataCipher,
+  counters: DataPlaneCounters,
+): Link {
   const peer = (0x8200_0000_0000 + index) as PeerName;
   const [localPeer, remotePeer] = outbound ? [LOCAL, peer] : [peer, LOCAL];
   return new Link(
@@ -72,8 +77,8 @@ test('frames of any size arrive unchanged and in order for each next hop and DF 
   fc.assert(
     fc.property(frames, fc.constantFrom(...ALL_CIPHERS), fc.boolean(), (list, cipher, known) => {
       const datagrams = new FakeDatagrams();
-      const counters = new Counters();
-      const sealer = new Sealer(
+      const counters = new DataPlaneCounters();
+      const sealer = new DatagramSealer(
         { localPeer: LOCAL },
         { datagrams, secretbox: plainSecretbox, counters },
       );
@@ -103,7 +108,10 @@ test('frames of any size arrive unchanged and in order for each next hop and DF 
         const sender = links[datagram.connId] as Link;
         if (datagram.df) assert.ok(datagram.bytes.length <= sender.path.maxPayloadBytes);
         const { bytes } = datagram;
-        assert.equal(openDatagram(link, datagramOf(bytes), plainSecretbox), DropReason.none);
+        assert.equal(
+          openDatagram(link, makeReceivedDatagram(bytes), plainSecretbox),
+          DropReason.none,
+        );
         const lane = `${datagram.connId} ${datagram.df}`;
         splitRecords(bytes, link.headerBytes, bytes.length - link.overheadBytes, {
           handleRecord: (buffer, offset, count) => {
@@ -121,8 +129,8 @@ test('frames of any size arrive unchanged and in order for each next hop and DF 
 
 test('small frames share a datagram, with separate sequence numbers for DF and non-DF frames', () => {
   const datagrams = new FakeDatagrams();
-  const counters = new Counters();
-  const sealer = new Sealer(
+  const counters = new DataPlaneCounters();
+  const sealer = new DatagramSealer(
     { localPeer: LOCAL },
     { datagrams, secretbox: plainSecretbox, counters },
   );
@@ -150,8 +158,8 @@ test('small frames share a datagram, with separate sequence numbers for DF and n
 
 test('discard() drops the queued frames of the given link only', () => {
   const datagrams = new FakeDatagrams();
-  const counters = new Counters();
-  const sealer = new Sealer(
+  const counters = new DataPlaneCounters();
+  const sealer = new DatagramSealer(
     { localPeer: LOCAL },
     { datagrams, secretbox: plainSecretbox, counters },
   );

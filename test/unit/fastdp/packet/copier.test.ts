@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { Copier } from '../../../../fastdp/packet/copier.js';
+import { BufferCopier } from '../../../../fastdp/packet/copier.js';
 
 test('copies exactly the requested bytes within and between ArrayBuffers', () => {
   const memory = new ArrayBuffer(4096);
   const inside = [new Uint8Array(memory, 100, 1000), new Uint8Array(memory, 1500, 1000)] as const;
   const outside = [new Uint8Array(1000), new Uint8Array(2000).subarray(7, 1007)] as const;
   const places = [...inside, ...outside];
-  const copier = new Copier(inside[0]);
+  const copier = new BufferCopier(inside[0]);
   const copy = fc.record({
     from: fc.nat(3),
     distance: fc.integer({ min: 1, max: 3 }),

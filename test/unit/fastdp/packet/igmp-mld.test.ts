@@ -8,19 +8,19 @@ import { fromHex, toHex } from '../../../../core/bytes.js';
 import type { Mac } from '../../../../core/mac.js';
 import {
   formatGroup,
-  type Group,
-  type GroupQuestion,
+  type GroupQuery,
   groupMac,
+  type MulticastGroup,
   readGroup,
 } from '../../../../core/multicast-group.js';
 import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
 import {
-  buildQuery,
-  GroupFrame,
-  groupFrameKind,
-  readReports,
+  buildMembershipQuery,
+  classifyMulticastFrame,
+  MulticastFrameKind,
+  parseMembershipReports,
 } from '../../../../fastdp/packet/igmp-mld.js';
-import { ethernet, ipv4Packet, tagged } from '../../../sim/world/frames.js';
+import { ethernet, ipv4Packet, vlanTaggedFrame } from '../../../sim/world/frames.js';
 
 const IGMP_HEAD = '01005e000016620303ed2713080046c00028000040000102f9ee0a090002e000001694040000';
 const MLD_HEAD =
@@ -37,10 +37,10 @@ const frameOf = (hex: string): Frame => {
   return parseFrame(new Frame(), bytes, 2, bytes.length - 2);
 };
 const describeReports = (hex: string): string[] =>
-  readReports(frameOf(hex)).map(
+  parseMembershipReports(frameOf(hex)).map(
     ({ group, isLeaving }) => `${isLeaving ? 'leaves' : 'joins'} ${formatGroup(group)}`,
   );
-const kindOf = (hex: string): GroupFrame => groupFrameKind(frameOf(hex));
+const kindOf = (hex: string): MulticastFrameKind => classifyMulticastFrame(frameOf(hex));
 /** Wraps a hex IGMP message in an IPv4 packet without options and returns the frame as hex. */
 const igmp = (message: string): string => {
   const packet = ipv4Packet({ payloadBytes: message.length / 2, df: false });
@@ -96,7 +96,7 @@ test('parses the complete records of a truncated membership report', () => {
   ]);
   for (let bytes = 14; bytes < JOIN_6.length / 2; bytes++) {
     const frame = frameOf(JOIN_6.slice(0, bytes * 2));
-    if (groupFrameKind(frame) === GroupFrame.report) readReports(frame);
+    if (classifyMulticastFrame(frame) === MulticastFrameKind.report) parseMembershipReports(frame);
   }
 });
 
@@ -106,26 +106,31 @@ test('classifies multicast frames as flooded traffic, subscriber-only traffic, r
     packet.set(fromHex(group), 16);
     return toHex(ethernet(0x0800, packet, undefined, 0x0100_5e00_00fb));
   };
-  assert.equal(kindOf(to('e00000fb')), GroupFrame.everybody);
+  assert.equal(kindOf(to('e00000fb')), MulticastFrameKind.everybody);
   // 239.128.0.251 maps to the same multicast MAC as mDNS.
-  assert.equal(kindOf(to('ef8000fb')), GroupFrame.stream);
-  assert.equal(kindOf(to('ffffffff')), GroupFrame.everybody);
-  assert.equal(kindOf(toHex(tagged(1, 0x0800, fromHex(to('ef8000fb')).slice(14)))), 0);
-  assert.equal(kindOf(JOIN_4), GroupFrame.report);
-  assert.equal(kindOf(JOIN_6), GroupFrame.report);
-  assert.equal(kindOf(igmp('1100000000000000')), GroupFrame.router);
+  assert.equal(kindOf(to('ef8000fb')), MulticastFrameKind.stream);
+  assert.equal(kindOf(to('ffffffff')), MulticastFrameKind.everybody);
+  assert.equal(kindOf(toHex(vlanTaggedFrame(1, 0x0800, fromHex(to('ef8000fb')).slice(14)))), 0);
+  assert.equal(kindOf(JOIN_4), MulticastFrameKind.report);
+  assert.equal(kindOf(JOIN_6), MulticastFrameKind.report);
+  assert.equal(kindOf(igmp('1100000000000000')), MulticastFrameKind.router);
   const scopes = Array.from({ length: 16 }, (_, scope) => {
     const udp = MLD_HEAD.slice(0, 40).replace('0001fe80', '1101fe80');
     return kindOf(`${udp}${MLD_HEAD.slice(40, 76)}ff0${scope.toString(16)}${'0'.repeat(44)}`);
   });
-  assert.deepEqual(scopes, [0, 0, 0, ...Array(13).fill(GroupFrame.stream)]);
+  assert.deepEqual(scopes, [0, 0, 0, ...Array(13).fill(MulticastFrameKind.stream)]);
 });
 
 test('builds IGMP and MLD queries in the format that Linux answers', () => {
   const from = 0x8a00_0000_0001 as Mac;
   const v4 = readGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
-  const queryHex = (overrides: Partial<GroupQuestion>): string =>
-    toHex(buildQuery({ family: 4, group: null, to: null, responseMs: 500, ...overrides }, from));
+  const queryHex = (overrides: Partial<GroupQuery>): string =>
+    toHex(
+      buildMembershipQuery(
+        { family: 4, group: null, to: null, responseMs: 500, ...overrides },
+        from,
+      ),
+    );
   // Only the general IGMP query uses a multicast MAC, so the bridge snoops no other query.
   assert.equal(
     queryHex({}),
@@ -142,13 +147,13 @@ test('builds IGMP and MLD queries in the format that Linux answers', () => {
     '3a000502000001008200f52e01f400000000000000000000000000000000000002000000';
   assert.equal(queryHex({ family: 6 }), `ffffffffffff${general6}`);
   assert.equal(queryHex({ family: 6, to: 0x0200_0000_0001 as Mac }), `020000000001${general6}`);
-  assert.equal(kindOf(queryHex({})), GroupFrame.router);
-  assert.equal(kindOf(queryHex({ family: 6 })), GroupFrame.router);
+  assert.equal(kindOf(queryHex({})), MulticastFrameKind.router);
+  assert.equal(kindOf(queryHex({ family: 6 })), MulticastFrameKind.router);
 });
 
 test('maps IPv4 and IPv6 groups to their multicast MAC addresses', () => {
   const macOf = (...bytes: number[]): string =>
-    groupMac(String.fromCharCode(...bytes) as Group).toString(16);
+    groupMac(String.fromCharCode(...bytes) as MulticastGroup).toString(16);
   assert.equal(macOf(239, 129, 2, 3), '1005e010203');
   assert.equal(macOf(0xff, 0x15, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 2, 3, 4), '3333ff020304');
 });

@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  type BridgeFacts,
   type BridgePlan,
-  pinMac,
+  type ObservedLinks,
   planBridge,
+  planBridgeMac,
 } from '../../../../host/bridge/bridge-plan.js';
-import { formerNeighbourLimits, roomForNeighbours } from '../../../../host/bridge/sysctls.js';
+import { raisedNeighbourLimits, restoredNeighbourLimits } from '../../../../host/bridge/sysctls.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
 import { link } from '../linux/links.js';
 
@@ -19,7 +19,7 @@ const bridgeLink = (fields: Partial<LinkState> = {}): LinkState =>
 function plan(
   links: LinkState[],
   mtu: number | null = null,
-  facts: Partial<BridgeFacts> = {},
+  facts: Partial<ObservedLinks> = {},
 ): BridgePlan {
   return planBridge(
     { bridge: 'weave', tapName: 'vethwe-tap', mtu, peerMac: PEER_MAC },
@@ -46,7 +46,9 @@ test('an existing bridge keeps its MTU unless one is configured or it exceeds th
 test('an existing bridge is reconfigured only if STP or the multicast querier is enabled', () => {
   assert.deepEqual(plan([bridgeLink()]).changes, []);
   for (const option of ['stp', 'multicastQuerier']) {
-    assert.deepEqual(plan([bridgeLink({ [option]: true })]).changes, [{ openBridge: 'weave' }]);
+    assert.deepEqual(plan([bridgeLink({ [option]: true })]).changes, [
+      { disableStpAndQuerier: 'weave' },
+    ]);
   }
   assert.deepEqual(plan([bridgeLink({ multicastSnooping: true })]).changes, []);
 });
@@ -111,20 +113,24 @@ test('bridge setup fails if another device has the same name or another router i
 test('the bridge MAC address is set only if it is wrong or may be inherited from a port', () => {
   const options = { bridge: 'weave', peerMac: PEER_MAC };
   const set = [{ setLink: 'weave', mac: PEER_MAC }];
-  assert.deepEqual(pinMac(options, []), set);
-  assert.deepEqual(pinMac(options, [bridgeLink({ mac: '82:00:00:00:00:99' })]), set);
-  assert.deepEqual(pinMac(options, [bridgeLink()]), set, 'it would take that of its first port');
+  assert.deepEqual(planBridgeMac(options, []), set);
+  assert.deepEqual(planBridgeMac(options, [bridgeLink({ mac: '82:00:00:00:00:99' })]), set);
+  assert.deepEqual(
+    planBridgeMac(options, [bridgeLink()]),
+    set,
+    'it would take that of its first port',
+  );
   const port = link({ name: 'vethwepl1', mac: '82:00:00:00:00:77', master: 'weave' });
   // Setting the MAC address flushes the host's neighbour cache, so it must not be set needlessly.
-  assert.deepEqual(pinMac(options, [bridgeLink(), port]), []);
+  assert.deepEqual(planBridgeMac(options, [bridgeLink(), port]), []);
   const source = { ...port, mac: PEER_MAC };
-  assert.deepEqual(pinMac(options, [bridgeLink(), source]), set, 'it is that of a port');
-  assert.deepEqual(pinMac({ ...options, peerMac: '83:00:00:00:00:01' }, []), []);
+  assert.deepEqual(planBridgeMac(options, [bridgeLink(), source]), set, 'it is that of a port');
+  assert.deepEqual(planBridgeMac({ ...options, peerMac: '83:00:00:00:00:01' }, []), []);
 });
 
 test('the neighbour table limits are raised above the defaults and never lowered', () => {
   const raised = (thresh2: string | null, thresh3: string | null): string[] =>
-    roomForNeighbours((key) => (key.endsWith('2') ? thresh2 : thresh3)).map((pair) =>
+    raisedNeighbourLimits((key) => (key.endsWith('2') ? thresh2 : thresh3)).map((pair) =>
       pair.join(' '),
     );
   assert.deepEqual(
@@ -138,7 +144,7 @@ test('the neighbour table limits are raised above the defaults and never lowered
   assert.deepEqual(raised('131072', '262144'), []);
   assert.deepEqual(raised(null, null), []);
   const former = (value: string) =>
-    formerNeighbourLimits((key) => (key.endsWith('2') ? value : null));
+    restoredNeighbourLimits((key) => (key.endsWith('2') ? value : null));
   assert.deepEqual(former('33281')[0], ['net/ipv4/neigh/default/gc_thresh2', '512']);
   for (const value of ['512', '32768', '40000', '65536']) assert.deepEqual(former(value), []);
 });

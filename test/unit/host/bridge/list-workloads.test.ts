@@ -6,8 +6,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RequestError, SysError } from '../../../../core/errors.js';
 import type { Bridge } from '../../../../host/bridge/bridge.js';
-import { Attachments } from '../../../../host/bridge/list-workloads.js';
-import type { HostModules, KnownNetns, NetnsHandle } from '../../../../host/linux/host-modules.js';
+import { AttachmentScanner } from '../../../../host/bridge/list-workloads.js';
+import type { HostDeps, KnownNetns, NetnsHandle } from '../../../../host/linux/host-modules.js';
 import { targetExists } from '../../../../workloads/registry/workload-target.js';
 import { testEnv } from '../../../support/env.js';
 import { link } from '../linux/links.js';
@@ -51,9 +51,9 @@ function rig(open: (pid: string) => boolean) {
     findProcess: () => null,
   };
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
-  const modules = { netns, ip, env: testEnv() } as unknown as HostModules;
+  const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;
   const required = { require: () => ({ bridge, links: [bridge, port] }) } as unknown as Bridge;
-  return { attachments: new Attachments(required, modules), modules };
+  return { attachments: new AttachmentScanner(required, deps), deps };
 }
 
 test('a workload is found through another of its processes if the first one has exited', async () => {
@@ -65,11 +65,11 @@ test('a workload is found through another of its processes if the first one has 
 });
 
 test('listing workloads fails on EMFILE instead of reporting them as dead', async () => {
-  const { attachments, modules } = rig(() => {
+  const { attachments, deps } = rig(() => {
     throw EMFILE;
   });
   await assert.rejects(attachments.list(), { code: 'EMFILE' });
-  assert.equal(targetExists('/run/containers/c1/net', modules.netns), true);
+  assert.equal(targetExists('/run/containers/c1/net', deps.netns), true);
 });
 
 test('listing many workloads queries each namespace once and yields to the event loop', async () => {
@@ -102,14 +102,14 @@ test('listing many workloads queries each namespace once and yields to the event
     nameOf: () => assert.fail('looked through all names for one'),
   };
   const ip = { links: () => [link({ index: 2, name: 'ethwe' })] };
-  const modules = { netns, ip, env: testEnv() } as unknown as HostModules;
+  const deps = { netns, ip, env: testEnv() } as unknown as HostDeps;
   const bridge = { require: () => ({ bridge: link({ name: 'weave' }), links: ports }) };
   let turns = 0;
   const others = async (): Promise<void> => {
     for (; turns < count; turns++) await new Promise(setImmediate);
   };
   void others();
-  const found = await new Attachments(bridge as unknown as Bridge, modules).list();
+  const found = await new AttachmentScanner(bridge as unknown as Bridge, deps).list();
   assert.deepEqual(
     found.map(({ ident }) => ident),
     indexes.map((index) => `c${count - 1 - index}`),

@@ -18,24 +18,27 @@ test('the TAP device, VMs and legacy workloads receive all multicast groups desp
     port('vethwepl4711'),
     port('vethwed1234abcd'),
     port('vnet0'),
-    { ...port('vnet1'), getsAllGroups: true },
+    { ...port('vnet1'), isMulticastRouter: true },
     link({ name: 'vnet2', master: 'virbr0' }),
   ];
   const filter = new MulticastSnooping();
-  const changes = filter.review(bridge(true), links, 0);
-  assert.equal(filter.hasOriginals, true);
+  const changes = filter.planRepairs(bridge(true), links, 0);
+  assert.equal(filter.hasLegacyContainers, true);
   assert.deepEqual(
     changes,
-    ['vethwe-tap', 'vethwepl4711', 'vnet0'].map((name) => ({ setLink: name, getsAllGroups: true })),
+    ['vethwe-tap', 'vethwepl4711', 'vnet0'].map((name) => ({
+      setLink: name,
+      isMulticastRouter: true,
+    })),
   );
 });
 
 test('multicast snooping is re-enabled five minutes after the kernel disables it', () => {
   const filter = new MulticastSnooping();
-  assert.deepEqual(filter.review(bridge(false), [], 0), []);
-  assert.deepEqual(filter.review(bridge(false), [], 300_000), ON);
-  assert.deepEqual(filter.review(bridge(true), [], 305_000), []);
-  assert.deepEqual(filter.review(bridge(false), [], 310_000), []);
-  assert.deepEqual(filter.review(bridge(false), [], 609_999), []);
-  assert.deepEqual(filter.review(bridge(false), [], 610_000), ON);
+  assert.deepEqual(filter.planRepairs(bridge(false), [], 0), []);
+  assert.deepEqual(filter.planRepairs(bridge(false), [], 300_000), ON);
+  assert.deepEqual(filter.planRepairs(bridge(true), [], 305_000), []);
+  assert.deepEqual(filter.planRepairs(bridge(false), [], 310_000), []);
+  assert.deepEqual(filter.planRepairs(bridge(false), [], 609_999), []);
+  assert.deepEqual(filter.planRepairs(bridge(false), [], 610_000), ON);
 });

@@ -1,10 +1,10 @@
 /** Tests the nftables enforcer with a fake clock: transaction ordering, repairs and retries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Enforcer, type EnforcerAction } from '../../../../host/firewall/enforcer.js';
+import { type EnforcerAction, RuleEnforcer } from '../../../../host/firewall/enforcer.js';
 
 interface Fixture {
-  readonly enforcer: Enforcer<number>;
+  readonly enforcer: RuleEnforcer<number>;
   /** The desired state, represented by a number. */
   wanted: number;
   readonly events: string[];
@@ -16,7 +16,7 @@ interface Fixture {
 function createFixture(): Fixture {
   const events: string[] = [];
   const self: Fixture = {
-    enforcer: new Enforcer<number>(
+    enforcer: new RuleEnforcer<number>(
       {
         start: () => -1,
         compile: () => self.wanted,
@@ -82,13 +82,13 @@ test('the startup ruleset is applied first if no nftables tables exist', () => {
 test('the startup ruleset is restored if it is removed before the full state is known', () => {
   const r = createFixture();
   r.enforcer.handleFound(true, r.nowMs);
-  r.enforcer.handleTouched(r.nowMs);
+  r.enforcer.handleExternalChange(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'read' });
   r.enforcer.handleRead('', r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all -1' });
   // The rules are also restored if another program modifies them.
   r.enforcer.handleApplied(r.nowMs);
-  r.enforcer.handleTouched(r.nowMs);
+  r.enforcer.handleExternalChange(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all -1' });
 });
 
@@ -136,24 +136,24 @@ test('a failed incremental update is retried immediately as a full update, then 
   assert.deepEqual(waits.slice(0, 4), [0, 100, 200, 400]);
   assert.equal(waits.at(-1), 10_000);
   assert.equal(r.events.length, 13);
-  assert.match(String(r.enforcer.fault), /no/);
+  assert.match(String(r.enforcer.lastError), /no/);
   // A caller that is waiting for a change bypasses the backoff.
   r.wanted = 3;
   r.enforcer.handleAwaited(r.nowMs);
   assert.deepEqual(r.enforcer.pollAction(r.nowMs), { kind: 'apply', change: 'all 3' });
   r.enforcer.handleApplied(r.nowMs);
-  assert.equal(r.enforcer.fault, null);
+  assert.equal(r.enforcer.lastError, null);
 });
 
 test('after an external nftables change, the rules are reapplied only if they differ', () => {
   const r = enforcing();
   r.nowMs = 5000;
-  r.enforcer.handleTouched(5000);
+  r.enforcer.handleExternalChange(5000);
   assert.deepEqual(r.next(), { kind: 'read' });
   r.enforcer.handleRead('laid', 5010);
   assert.equal(r.enforcer.isSettled, true);
   r.nowMs = 6000;
-  r.enforcer.handleTouched(6000);
+  r.enforcer.handleExternalChange(6000);
   assert.deepEqual(r.next(), { kind: 'read' });
   r.enforcer.handleRead('other', 6010);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 1' });
@@ -170,13 +170,13 @@ test('an external nftables change right after a transaction always triggers a re
     r.enforcer.handleApplied(r.nowMs);
   };
   change();
-  r.enforcer.handleTouched(r.nowMs);
+  r.enforcer.handleExternalChange(r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 2' });
   r.enforcer.handleApplied(r.nowMs);
   // The same applies to a change during the fingerprint read, because the fingerprint may include
   // it.
   assert.deepEqual(r.next(), { kind: 'read' });
-  r.enforcer.handleTouched(r.nowMs);
+  r.enforcer.handleExternalChange(r.nowMs);
   r.enforcer.handleRead('with foreign work', r.nowMs);
   assert.deepEqual(r.next(), { kind: 'apply', change: 'all 2' });
   r.enforcer.handleApplied(r.nowMs);
@@ -214,7 +214,7 @@ test('repairs are rate-limited when another program keeps changing the nftables 
   r.nowMs = 5000;
   const repairs: number[] = [];
   for (let round = 0; round < 4; round++) {
-    r.enforcer.handleTouched(r.nowMs);
+    r.enforcer.handleExternalChange(r.nowMs);
     if (round === 0) {
       assert.deepEqual(r.next(), { kind: 'read' });
       r.enforcer.handleRead('', r.nowMs);
@@ -230,7 +230,7 @@ test('repairs are rate-limited when another program keeps changing the nftables 
 
 test('a failed nftables repair is reported as a repair once its retry succeeds', () => {
   const r = enforcing();
-  r.enforcer.handleTouched(r.nowMs);
+  r.enforcer.handleExternalChange(r.nowMs);
   r.next();
   r.enforcer.handleRead('', r.nowMs);
   r.next();

@@ -6,11 +6,11 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ListedChain } from '../../../../core/nftables.js';
 import {
-  allowanceScript,
-  askersAmong,
+  acceptRulesScript,
+  dnsClientInterfaces,
   type ForeignChain,
   foreignChains,
-  isInPlace,
+  isJumpInPlace,
   refusesByDefault,
 } from '../../../../host/firewall/foreign-chain-scripts.js';
 
@@ -95,13 +95,13 @@ test('the script for a third-party firewall replaces only the Weave chain and th
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
-    askers: ['weave'],
+    dnsInterfaces: ['weave'],
     networks: ['10.2.1.0/24'],
     dnsPort: 53,
   };
   const jumps = [7, 9].map((handle) => ({ ...rule('jump weave/filter_FORWARD'), handle }));
   const own = 'inet firewalld weave/filter_FORWARD';
-  assert.deepEqual(allowanceScript(firewalld, jumps, wanted).trimEnd().split('\n'), [
+  assert.deepEqual(acceptRulesScript(firewalld, jumps, wanted).trimEnd().split('\n'), [
     `add chain ${own}`,
     `flush chain ${own}`,
     `add rule ${own} iifname "weave" oifname "weave" accept`,
@@ -126,7 +126,7 @@ test('the single jump to the Weave chain must follow DOCKER-USER and precede the
     [[ours, guard], false],
     [[drop, ours], false],
   ] as const) {
-    assert.equal(isInPlace(rules, 'weave/F'), isRight, JSON.stringify(rules));
+    assert.equal(isJumpInPlace(rules, 'weave/F'), isRight, JSON.stringify(rules));
   }
 });
 
@@ -134,16 +134,16 @@ test('iptables chains get only iptables-compatible rules, and IPv6 chains only t
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
-    askers: ['weave'],
+    dnsInterfaces: ['weave'],
     networks: ['10.2.1.0/24'],
     dnsPort: 53,
   };
   const forward = only(chain('ip', 'filter', 'FORWARD'));
-  const script = allowanceScript(forward, [], wanted);
+  const script = acceptRulesScript(forward, [], wanted);
   assert.doesNotMatch(script, /ct state/);
   assert.equal(rulesIn(script).length, 3);
   const forward6 = only(chain('ip6', 'filter', 'FORWARD'));
-  assert.deepEqual(rulesIn(allowanceScript(forward6, [], wanted)), [
+  assert.deepEqual(rulesIn(acceptRulesScript(forward6, [], wanted)), [
     'iifname "weave" oifname "weave"',
   ]);
 });
@@ -152,34 +152,34 @@ test('third-party input chains get accept rules only for DNS queries from worklo
   const input = only(chain('ip', 'filter', 'INPUT', { hook: 'input' }));
   const names = ['br-lan', 'br-0a1b2c3d4e5f', 'docker_gwbridge', 'weave', 'mybr0', 'eth0'];
   const links = names.map((name) => ({ name, kind: name === 'eth0' ? '' : 'bridge' }));
-  const askers = askersAmong(links, 'weave', ['mybr0', 'eth0']);
+  const askers = dnsClientInterfaces(links, 'weave', ['mybr0', 'eth0']);
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
-    askers,
+    dnsInterfaces: askers,
     networks: ['10.2.1.0/24'],
     dnsPort: 53,
   };
   const devices = ['weave', 'br-0a1b2c3d4e5f', 'docker_gwbridge', 'mybr0'];
   assert.deepEqual(
-    rulesIn(allowanceScript(input, [], wanted)),
+    rulesIn(acceptRulesScript(input, [], wanted)),
     devices.flatMap((device) =>
       ['udp', 'tcp'].map((protocol) => `iifname "${device}" ${protocol} dport 53`),
     ),
   );
-  assert.deepEqual(rulesIn(allowanceScript(input, [], { ...wanted, dnsPort: null })), []);
+  assert.deepEqual(rulesIn(acceptRulesScript(input, [], { ...wanted, dnsPort: null })), []);
 });
 
 test('dual-stack workloads get IPv6 accept rules, including one for neighbour discovery', () => {
   const wanted = {
     bridge: 'weave',
     bridgeMac: MAC,
-    askers: ['weave'],
+    dnsInterfaces: ['weave'],
     dnsPort: 53,
     networks: ['10.2.1.0/24', 'fd00::a02:100/120'],
   };
   const rulesOf = (listing: ListedChain): string[] =>
-    rulesIn(allowanceScript(only(listing), [], wanted));
+    rulesIn(acceptRulesScript(only(listing), [], wanted));
   assert.deepEqual(rulesOf(chain('ip6', 'filter', 'FORWARD')), [
     'iifname "weave" oifname "weave"',
     'oifname "weave" ip6 daddr fd00::a02:100/120',

@@ -68,7 +68,7 @@ test('the host ruleset avoids the fib expression, which some distribution kernel
 
 test('only VXLAN traffic to and from neighbours bypasses conntrack, and only if conntrack is in use', () => {
   const neighbours = [parseIp('192.0.2.2')];
-  const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 6783, hasFreeVxlan: true };
+  const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 6783, canUntrackVxlan: true };
   assert.doesNotMatch(hostRuleset({ ...input, neighbours, exposures: [] }), /notrack/);
   const exposures = [exposure('10.2.1.1/24', true)];
   assert.deepEqual(hostRuleset({ ...input, neighbours, exposures }).match(/6784 .* notrack/g), [
@@ -76,7 +76,7 @@ test('only VXLAN traffic to and from neighbours bypasses conntrack, and only if 
     '6784 meta l4proto udp ip daddr { 192.0.2.2 } notrack',
   ]);
   assert.doesNotMatch(hostRuleset({ ...input, exposures }), /notrack/);
-  const isTracked = { hasFreeVxlan: false };
+  const isTracked = { canUntrackVxlan: false };
   assert.doesNotMatch(hostRuleset({ ...input, neighbours, exposures, ...isTracked }), /notrack/);
 });
 
@@ -140,12 +140,12 @@ test('VXLAN traffic from the underlay is accepted early unless the underlay is a
 
 test('NATed and non-root traffic to mesh ports in trusted subnets is dropped', () => {
   const input = { bridge: 'weave', bridgeMac, apiPorts: [], meshPort: 7000, exposures: [] };
-  assert.doesNotMatch(hostRuleset(input), /own-name/);
+  assert.doesNotMatch(hostRuleset(input), /router-only/);
   const trustedSubnets = [parseCidr('10.0.0.0/8'), parseCidr('10.1.0.0/16')];
   const rules = hostRuleset({ ...input, trustedSubnets, hasForeignNat: true });
-  assert.deepEqual(rules.match(/udp dport .* own-name/g), [
-    'udp dport 7000-7001 ip daddr 10.0.0.0/8 goto own-name',
-    'udp dport 7000-7001 ip daddr 10.1.0.0/16 goto own-name',
+  assert.deepEqual(rules.match(/udp dport .* router-only/g), [
+    'udp dport 7000-7001 ip daddr 10.0.0.0/8 goto router-only',
+    'udp dport 7000-7001 ip daddr 10.1.0.0/16 goto router-only',
   ]);
   assert.match(rules, /ct status snat counter drop\nmeta skuid != 0 counter drop/);
   // Without NAT, the rules do not need conntrack.
@@ -158,7 +158,7 @@ test('the IPv6 host ruleset mirrors the IPv4 one, and each contains only its own
     bridgeMac,
     apiPorts: [6784],
     meshPort: 6783,
-    hasFreeVxlan: true,
+    canUntrackVxlan: true,
     exposures: [exposure('10.2.1.1/24', true), exposure('fd00:2::1/108', true)],
     neighbours: [parseIp('192.0.2.2'), parseIp('2001:db8::2')],
     trustedSubnets: [parseCidr('198.51.100.0/24'), parseCidr('2001:db8:1::/48')],

@@ -11,7 +11,7 @@ import { withNetns } from '../../../../sys/netns.js';
 import { requireNetns, requireTool } from '../../../support/requirements.js';
 import { EtherType, ethernet, igmpQuery, ipv4, Protocol } from '../../../support/traffic/frames.js';
 import { waitFor } from '../../../support/wait.js';
-import { addNetns, cable } from '../../sys/netns-lab.js';
+import { addNetns, addVethPair } from '../../sys/netns-lab.js';
 
 const handleOf = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 
@@ -52,7 +52,7 @@ test('the multicast filter of a workload accepts only its own subnets and leaves
 test('a workload with a multicast filter still receives IGMP queries', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const [host, workload] = [addNetns(t, 'h'), addNetns(t, 'w')];
-  cable(host, 'port', null, workload, 'ethwe', '10.2.1.1/24');
+  addVethPair(host, 'port', null, workload, 'ethwe', '10.2.1.1/24');
   nftTool.guardMulticast(
     handleOf(workload.path),
     multicastGuard('ethwe', [parseCidr('10.2.1.1/24')]),

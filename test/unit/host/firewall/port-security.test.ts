@@ -8,9 +8,9 @@ import { PORT_TABLE } from '../../../../api/host-resources.js';
 import { SysError, WeaveError } from '../../../../core/errors.js';
 import { parseIp } from '../../../../core/ip.js';
 import { parseMac } from '../../../../core/mac.js';
-import { createHostModules } from '../../../../host/create-host-modules.js';
+import { createHostDeps } from '../../../../host/create-host-modules.js';
 import { EMPTY_BRIDGE } from '../../../../host/firewall/anti-spoofing-rules.js';
-import { FilterWriter } from '../../../../host/firewall/filter-writer.js';
+import { FirewallWriter } from '../../../../host/firewall/firewall-writer.js';
 import { nftTool } from '../../../../host/firewall/nft-tool.js';
 import { PortSecurity } from '../../../../host/firewall/port-security.js';
 import type { NftTool } from '../../../../host/linux/host-modules.js';
@@ -32,7 +32,7 @@ class Fixture {
   readonly #t: TestContext;
   readonly #lab: Lab;
   readonly #netns: string;
-  #writer: FilterWriter | null = null;
+  #writer: FirewallWriter | null = null;
   readonly health = newHealth();
   repairs = 0;
 
@@ -52,13 +52,13 @@ class Fixture {
     overrides: Partial<NftTool> = {},
   ): Promise<PortSecurity> {
     await this.#writer?.stop();
-    const modules = createHostModules(
+    const deps = createHostDeps(
       { hostNetnsPath: `/run/netns/${this.#netns}`, engines: createContainerEngines([]) },
       testEnv({ health: this.health }),
     );
-    this.#t.after(() => modules.netns.host.close());
-    const adapted = { ...modules, nft: { ...modules.nft, ...overrides } };
-    this.#writer = new FilterWriter(adapted);
+    this.#t.after(() => deps.netns.host.close());
+    const adapted = { ...deps, nft: { ...deps.nft, ...overrides } };
+    this.#writer = new FirewallWriter(adapted);
     const options = { checksPods: true, expectNpc: true };
     const security = new PortSecurity(options, adapted, this.#writer, () => {
       this.repairs += 1;
@@ -95,7 +95,7 @@ test('a new pod stays isolated until its port is opened, even across a router re
   await security.delete(FIRST.name);
   await security.add({ ...FIRST, pod: 'default/another' });
   security.open([first]);
-  assert.equal(security.report().Closed, 2);
+  assert.equal(security.report().Isolated, 2);
   security.open((security.ports() ?? []).filter(({ name }) => name === SECOND.name));
   const known = (): unknown =>
     (security.ports() ?? []).map((port) => `${port.pod} ${port.isClosed}`).sort();
@@ -117,15 +117,15 @@ test('pods that stay isolated raise a warning that points to weave status npc', 
   const security = await fixture.start(new Set());
   await security.add(FIRST);
   await security.add(SECOND);
-  for (let i = 0; i < 11; i++) await security.review(BOTH);
+  for (let i = 0; i < 11; i++) await security.reconcile(BOTH);
   assert.deepEqual(fixture.health.all, [], 'policies may take a moment');
-  await security.review(BOTH);
+  await security.reconcile(BOTH);
   assert.match(fixture.health.all.join(), /^2 pods .* isolated .*"weave status npc" for details/);
   security.open((security.ports() ?? []).slice(0, 1));
-  await security.review(BOTH);
+  await security.reconcile(BOTH);
   assert.match(fixture.health.all.join(), /^1 pod on this node has been isolated/);
   security.open(security.ports() ?? []);
-  await security.review(BOTH);
+  await security.reconcile(BOTH);
   assert.deepEqual(fixture.health.all, []);
 });
 
@@ -172,13 +172,13 @@ test('a pod added while nftables updates are failing gets its rules after recove
     },
   });
   isRefusing = true;
-  await security.review(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
+  await security.reconcile(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
   await security.add(FIRST);
   assert.equal(security.report().State, 'failed');
   isRefusing = false;
   const notifications: unknown[] = [];
   security.onPorts = () => void notifications.push(security.ports());
-  await security.review(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
+  await security.reconcile(BOTH, { ...EMPTY_BRIDGE, mtu: 1400 });
   assert.match(await fixture.table(), new RegExp(`"${FIRST.name}"`));
   assert.deepEqual(notifications, [[{ ...FIRST, isClosed: false }]], 'its policies are told');
 });

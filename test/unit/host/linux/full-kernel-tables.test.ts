@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
-  FullTables,
-  parseOverflows,
-  type TableReadings,
+  KernelTableMonitor,
+  type KernelTableUsage,
+  parseNeighbourOverflows,
 } from '../../../../host/linux/full-kernel-tables.js';
 
-const EMPTY: TableReadings = {
+const EMPTY: KernelTableUsage = {
   neighbourOverflows: 7,
   maxNeighbours: 1024,
   connections: 10,
@@ -18,12 +18,12 @@ test('neighbour table overflows are summed across all CPUs', () => {
   // Output from Linux 6.1, with some columns omitted.
   const text =
     'entries  allocs   table_fulls\n00000003 0000a65a 0000000a\n00000003 00000001 00000010\n';
-  assert.equal(parseOverflows(text), 26);
-  assert.equal(parseOverflows('entries\n00000003\n'), null);
+  assert.equal(parseNeighbourOverflows(text), 26);
+  assert.equal(parseNeighbourOverflows('entries\n00000003\n'), null);
 });
 
 test('a recently full kernel table raises a warning that names the sysctl to increase', () => {
-  const tables = new FullTables();
+  const tables = new KernelTableMonitor();
   // Overflows from before the router started are ignored, because they may be old.
   assert.deepEqual(tables.check(EMPTY), []);
   assert.deepEqual(tables.check(EMPTY), []);
@@ -36,7 +36,7 @@ test('a recently full kernel table raises a warning that names the sysctl to inc
 });
 
 test('no full-table warning is raised if the kernel statistics are unavailable', () => {
-  const tables = new FullTables();
+  const tables = new KernelTableMonitor();
   const nothing = { neighbourOverflows: null, maxNeighbours: null };
   for (let i = 0; i < 3; i++) {
     assert.deepEqual(tables.check({ ...nothing, connections: null, maxConnections: null }), []);

@@ -20,7 +20,7 @@ test('a veth pair, addresses and routes can be configured for a workload and rem
   ]);
   assert.match(host.ip('-d', 'link', 'show', 'br0'), /stp_state 0 .* mcast_snooping 0 /);
   const pair = { port: 'port', bridge: 'br0', name: 'e0', netns: inside, mac: null };
-  const { index } = ip.addPair({ ...pair, mtu: null, alias: 'c1' });
+  const { index } = ip.addVethPair({ ...pair, mtu: null, alias: 'c1' });
   ip.change(outside, [{ setLink: 'port', hairpin: true, up: true }]);
   assert.match(host.ip('-d', 'link', 'show', 'port'), /mtu 1400 .*master br0 .*hairpin on/s);
   assert.match(host.ip('link', 'show', 'port'), /alias c1/);
@@ -56,12 +56,12 @@ test('a batch of link changes stops at the first failure and reports the interfa
   });
   assert.equal(ip.links(netns).length, 2);
   const pair = { port: 'port', name: 'port2', netns, mac: null, mtu: null };
-  assert.throws(() => ip.addPair({ ...pair, bridge: 'br1' }), { code: 'ip-failed' });
+  assert.throws(() => ip.addVethPair({ ...pair, bridge: 'br1' }), { code: 'ip-failed' });
   // A failure at any step leaves no interfaces behind.
-  assert.throws(() => ip.addPair({ ...pair, bridge: 'br0', alias: 'x'.repeat(300) }));
+  assert.throws(() => ip.addVethPair({ ...pair, bridge: 'br0', alias: 'x'.repeat(300) }));
   assert.equal(ip.links(netns).length, 2);
-  ip.addPair({ ...pair, bridge: 'br0' });
-  assert.throws(() => ip.addPair({ ...pair, bridge: 'br0' }), { code: 'EEXIST' });
+  ip.addVethPair({ ...pair, bridge: 'br0' });
+  assert.throws(() => ip.addVethPair({ ...pair, bridge: 'br0' }), { code: 'EEXIST' });
 });
 
 test('EXFULL from the kernel is reported as the bridge reaching its port limit', (t) => {
@@ -71,7 +71,7 @@ test('EXFULL from the kernel is reported as the bridge reaching its port limit',
   ip.change(netns, [{ addBridge: 'br0', mac: '82:00:00:00:00:01', mtu: 1400 }]);
   const numbers = Array.from({ length: 512 }, (_, index) => index);
   for (const n of numbers) {
-    ip.addPair({ port: `a${n}`, bridge: 'br0', name: `b${n}`, netns, mac: null, mtu: null });
+    ip.addVethPair({ port: `a${n}`, bridge: 'br0', name: `b${n}`, netns, mac: null, mtu: null });
   }
   const others = numbers.map((n) => ({ setLink: `b${n}`, master: 'br0' }));
   const full = {
@@ -103,18 +103,18 @@ test('policy routing keeps mesh ports on the underlay and preserves unrelated ru
   // Users add such a rule when a VPN's rules would otherwise capture the overlay subnet.
   netns.ip('rule', 'add', 'to', '10.2.0.0/16', 'lookup', 'main', 'priority', '100');
   const own = parseCidr('10.2.0.1/16');
-  ip.leadAnswers(host, own, true);
-  ip.leadAnswers(host, own, true);
+  ip.syncReplyRoutes(host, own, true);
+  ip.syncReplyRoutes(host, own, true);
   assert.match(netns.ip('rule'), /^100:\tfrom all to 10\.2\.0\.0\/16 lookup main/m);
   assert.match(netns.ip('rule'), /lookup 22350/);
-  ip.leadAnswers(host, null, true);
+  ip.syncReplyRoutes(host, null, true);
   netns.ip('rule', 'del', 'priority', '100');
 
   const ports = { meshPort: 6783, peerPorts: [7000, 6783] };
   const plan = { bridge: 'br0', overlay: [parseCidr('10.2.0.0/16')], ...ports };
-  ip.keepUnderlay(host, plan);
+  ip.syncUnderlayRoutes(host, plan);
   netns.ip('route', 'replace', 'default', 'via', '10.2.0.2');
-  ip.keepUnderlay(host, plan);
+  ip.syncUnderlayRoutes(host, plan);
   const portTo = (address: string, port = 6784, ...from: string[]): string =>
     netns.ip('route', 'get', address, ...from, 'ipproto', 'tcp', 'dport', `${port}`);
   assert.match(portTo('203.0.113.1'), /via 198\.51\.100\.254 dev eth0/);
@@ -125,21 +125,21 @@ test('policy routing keeps mesh ports on the underlay and preserves unrelated ru
   sysctl(netns.name, 'net.ipv4.ip_forward', '1');
   const container = ['from', '192.0.2.7', 'iif', 'eth0'];
   assert.match(portTo('203.0.113.1', 6784, ...container), /via 10\.2\.0\.2 dev br0/, 'forwarded');
-  ip.keepUnderlay(host, { ...plan, meshPort: 7000, peerPorts: [] });
+  ip.syncUnderlayRoutes(host, { ...plan, meshPort: 7000, peerPorts: [] });
   assert.match(netns.ip('rule'), /dport 7000-7002/);
   assert.match(netns.ip('rule'), /sport 7021-7023/, 'lanes');
   assert.match(portTo('203.0.113.1'), /via 10\.2\.0\.2 dev br0/);
   // Repeat with the overlay default route in a custom table whose rule takes precedence.
   netns.ip('route', 'replace', 'default', 'via', '198.51.100.254');
-  ip.keepUnderlay(host, plan);
+  ip.syncUnderlayRoutes(host, plan);
   assert.doesNotMatch(netns.ip('rule'), /proto 87/);
   netns.ip('route', 'add', 'default', 'via', '10.2.0.2', 'table', '100');
   netns.ip('rule', 'add', 'lookup', '100', 'priority', '50');
   assert.match(portTo('203.0.113.1'), /dev br0/);
-  ip.keepUnderlay(host, plan);
+  ip.syncUnderlayRoutes(host, plan);
   assert.match(portTo('203.0.113.1'), /dev eth0/);
   assert.match(portTo('203.0.113.1', 80), /dev br0/);
-  ip.keepUnderlay(host, null);
+  ip.syncUnderlayRoutes(host, null);
   assert.doesNotMatch(netns.ip('rule'), /proto 87/);
 });
 
@@ -179,10 +179,10 @@ for (const [name, commands] of Object.entries(ROUTES_OVER)) {
       meshPort: 6783,
       peerPorts: [],
     };
-    ip.keepUnderlay(host, plan);
+    ip.syncUnderlayRoutes(host, plan);
     for (const command of commands) {
       netns.ip(...command.split(' '));
-      ip.keepUnderlay(host, plan);
+      ip.syncUnderlayRoutes(host, plan);
     }
     const to = (port: string) =>
       netns.ip('route', 'get', '203.0.113.1', 'ipproto', 'udp', 'dport', port);

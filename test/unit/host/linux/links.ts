@@ -14,7 +14,7 @@ const PLAIN: LinkState = {
   peerName: null,
   peerNetnsId: null,
   hairpin: false,
-  getsAllGroups: false,
+  isMulticastRouter: false,
   alias: '',
   group: 0,
   stp: false,

@@ -3,10 +3,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
 import {
-  networkFault,
-  routesElsewhere,
-  routesInto,
-  widerRouteFault,
+  describeAddressConflicts,
+  describeOverlappingRoutes,
+  findSubnetConflict,
+  findWiderRouteConflict,
 } from '../../../../host/routes/route-conflicts.js';
 
 /** Parses routes written as "destination interface [gateway]". */
@@ -26,7 +26,7 @@ const CLOUD = routes('0.0.0.0/0 ens4 10.128.0.1', '10.128.0.1/32 ens4');
 
 test('exposing a subnet is rejected if it would capture the LAN or the default gateway', () => {
   const conflict = (cidr: string, present = LAN, own: readonly string[] = []): string =>
-    networkFault(parseCidr(cidr), present, own.map(parseCidr)) ?? '';
+    findSubnetConflict(parseCidr(cidr), present, own.map(parseCidr)) ?? '';
   assert.match(
     conflict('192.168.1.50/24'),
     /reaches 192\.168\.1\.0\/24 over "eth0", so this address/,
@@ -47,7 +47,7 @@ test('exposing a subnet is rejected if it would capture the LAN or the default g
 });
 
 test('an automatically assigned address must not shadow part of a wider route', () => {
-  const conflict = (cidr: string): string => widerRouteFault(parseCidr(cidr), LAN) ?? '';
+  const conflict = (cidr: string): string => findWiderRouteConflict(parseCidr(cidr), LAN) ?? '';
   assert.match(
     conflict('10.32.0.1/12'),
     /part of this host's route to 10\.0\.0\.0\/8.* over "tun0"/,
@@ -59,7 +59,7 @@ test('an automatically assigned address must not shadow part of a wider route', 
 test('exposing a subnet is rejected if it would capture the underlay address of a peer', () => {
   const routers = [parseIp('10.40.1.5')];
   const conflict = (...more: readonly string[]): string =>
-    networkFault(parseCidr('10.32.0.1/12'), [...LAN, ...routes(...more)], [], routers) ?? '';
+    findSubnetConflict(parseCidr('10.32.0.1/12'), [...LAN, ...routes(...more)], [], routers) ?? '';
   assert.match(conflict(), /peer 10\.40\.1\.5 is in 10\.32\.0\.0\/12, so this/);
   // A more specific route keeps the peer reachable.
   assert.equal(conflict('10.40.0.0/16 eth0'), '');
@@ -68,7 +68,7 @@ test('exposing a subnet is rejected if it would capture the underlay address of 
 
 test('a conflicting route left by another pod network is identified as such', () => {
   const [left, own] = ['10.42.1.0/24 cni0', '10.42.0.0/16 eth1'].map((line) =>
-    routesInto(parseCidr('10.32.0.0/12'), routes(line)).join(),
+    describeOverlappingRoutes(parseCidr('10.32.0.0/12'), routes(line)).join(),
   );
   assert.match(
     left ?? '',
@@ -80,9 +80,9 @@ test('a conflicting route left by another pod network is identified as such', ()
 test('a conflicting blackhole route is described without an interface name', () => {
   const blackhole = routes('10.42.7.64/26');
   assert.match(
-    routesInto(parseCidr('10.32.0.0/12'), blackhole).join(),
+    describeOverlappingRoutes(parseCidr('10.32.0.0/12'), blackhole).join(),
     /^10\.42\.7\.64\/26 \(a blackhole/,
   );
-  const [clash] = routesElsewhere(parseCidr('10.42.7.65/12'), blackhole);
+  const [clash] = describeAddressConflicts(parseCidr('10.42.7.65/12'), blackhole);
   assert.equal(clash, '10.42.7.65/12 is in 10.42.7.64/26, which this host treats as unreachable');
 });

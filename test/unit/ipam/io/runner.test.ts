@@ -14,11 +14,11 @@ import type { Mac } from '../../../../core/mac.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { IpamChange, IpamSnapshot } from '../../../../ipam/interfaces.js';
 import { IpamRunner, type IpamStore } from '../../../../ipam/io/runner.js';
-import type { Clocks } from '../../../../ipam/io/standstill.js';
+import type { ClockReadings } from '../../../../ipam/io/stall-detection.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 import { nextIp } from '../../../support/next-ip.js';
 import { waitFor } from '../../../support/wait.js';
-import { ScriptedMachine } from './scripted-machine.js';
+import { ScriptedAllocator } from './scripted-machine.js';
 
 class SlowStore implements IpamStore {
   readonly saved: IpamSnapshot[] = [];
@@ -55,10 +55,10 @@ class SlowStore implements IpamStore {
   }
 }
 
-const readClocks = (): Clocks => ({ monotonicMs: 0, bootMs: 0, wallMs: 0 });
+const readClocks = (): ClockReadings => ({ monotonicMs: 0, bootMs: 0, wallMs: 0 });
 
 function rig(log: Logger = silentLogger) {
-  const machine = new ScriptedMachine();
+  const machine = new ScriptedAllocator();
   const store = new SlowStore();
   let nowMs = 0;
   const clock = { nowMs: () => nowMs++, wallMs: () => 0 };
@@ -210,14 +210,14 @@ test('an aborted allocation request releases its address or is cancelled', async
 });
 
 test('an address that answers an ARP probe is not allocated', async () => {
-  const machine = new ScriptedMachine();
+  const machine = new ScriptedAllocator();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const used = parseIp('10.32.0.1');
   const mac = 0x0a0b0c0d0e0f as Mac;
   const asked: Ip[] = [];
   const answers = new Map<Ip, () => void>();
   const prober = {
-    whoUses: async (address: Ip, next: (count: number) => readonly Ip[]) => {
+    findOwner: async (address: Ip, next: (count: number) => readonly Ip[]) => {
       asked.push(address, ...next(1));
       await new Promise<void>((resolve) => answers.set(address, resolve));
       return address === used ? mac : null;
@@ -253,17 +253,17 @@ test('an address that answers an ARP probe is not allocated', async () => {
   assert.equal(runner.holderOf(cidr.address), null);
   assert.ok(await runner.claim(request));
   // A late ARP reply is recorded only if the address is allocated on this host.
-  runner.noteStranger({ address: second, mac });
-  runner.noteStranger({ address: used, mac });
+  runner.recordUnmanaged({ address: second, mac });
+  runner.recordUnmanaged({ address: used, mac });
   assert.deepEqual(machine.noted, [used, second].map(toIpv4));
 });
 
 test('an allocation made just before the host was suspended is redone after it resumes', async () => {
-  const machine = new ScriptedMachine();
+  const machine = new ScriptedAllocator();
   const store = new SlowStore();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   let seconds = 0;
-  const readTimes = (): Clocks => ({ monotonicMs: 0, bootMs: seconds * 1000, wallMs: 0 });
+  const readTimes = (): ClockReadings => ({ monotonicMs: 0, bootMs: seconds * 1000, wallMs: 0 });
   const runner = new IpamRunner({
     machine,
     store,
@@ -286,7 +286,7 @@ test('an allocation made just before the host was suspended is redone after it r
 });
 
 test('unusable persisted IPAM state is moved aside at startup', () => {
-  const machine = new ScriptedMachine();
+  const machine = new ScriptedAllocator();
   const store = new SlowStore();
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const sender = { unicast: () => true, broadcast: () => {}, neighbours: () => {} };

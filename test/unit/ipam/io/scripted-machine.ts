@@ -10,20 +10,20 @@ import type {
   ClaimRequest,
   IpamAction,
   IpamGauges,
-  IpamMachine,
   IpamSnapshot,
+  IpamStateMachine,
   IpamStatus,
   OwnedAddresses,
   RestoreOutcome,
-  StrangerStatus,
+  UnmanagedAddressStatus,
 } from '../../../../ipam/interfaces.js';
 import type { GossipData } from '../../../../mesh/gossip-channel.js';
 
 /** Gossip data that encodes the allocator's state at the time it is sent. */
 class State implements GossipData {
-  readonly #machine: ScriptedMachine;
+  readonly #machine: ScriptedAllocator;
 
-  constructor(machine: ScriptedMachine) {
+  constructor(machine: ScriptedAllocator) {
     this.#machine = machine;
   }
 
@@ -36,7 +36,7 @@ class State implements GossipData {
   }
 }
 
-export class ScriptedMachine implements IpamMachine {
+export class ScriptedAllocator implements IpamStateMachine {
   readonly name = 'IPallocation';
   readonly isArriving = false;
   readonly counters = {};
@@ -54,7 +54,7 @@ export class ScriptedMachine implements IpamMachine {
     return this.outcome;
   }
 
-  handleStandstill(): void {
+  handleStall(): void {
     this.events.push('standstill');
   }
 
@@ -143,18 +143,18 @@ export class ScriptedMachine implements IpamMachine {
     return Array.from({ length: count }, (_, i) => (after + 1 + i) as Ipv4);
   }
 
-  noteStranger({ address }: StrangerStatus): boolean {
+  recordUnmanaged({ address }: UnmanagedAddressStatus): boolean {
     this.noted.push(address);
     return true;
   }
 
-  strangers(): readonly StrangerStatus[] {
+  unmanagedAddresses(): readonly UnmanagedAddressStatus[] {
     return [];
   }
 
-  forgetStranger(): void {}
+  forgetUnmanaged(): void {}
 
-  cancelOf(): void {}
+  cancelRequestsFor(): void {}
 
   workloadGone(): void {}
 

@@ -5,14 +5,14 @@ import { DecodeError } from '../../../../core/errors.js';
 import { formatCidr } from '../../../../core/ipv4.js';
 import { formatPeerName, type PeerName } from '../../../../core/peer-name.js';
 import {
-  decodeHolders,
+  decodeLegacyAllocations,
+  decodeLegacyTargets,
   decodePeerName,
   decodeStoredRing,
-  decodeTargets,
-  toSnapshot,
+  legacyStateToSnapshot,
 } from '../../../../ipam/legacy/persisted-state.js';
 import { loadVectors } from '../../../support/vectors.js';
-import { type RingText, ringFrom } from '../ring/ring-vectors.js';
+import { type RingVector, ringFromVector } from '../ring/ring-vectors.js';
 
 interface PersistedCase {
   readonly name: string;
@@ -28,16 +28,16 @@ const READERS: Readonly<Record<string, (bytes: Uint8Array, decoded: unknown) => 
   'persisted:peername': (bytes, decoded) =>
     assert.deepEqual({ peer: formatPeerName(decodePeerName(bytes)) }, decoded),
   'persisted:ring': (bytes, decoded) =>
-    assert.deepEqual(decodeStoredRing(bytes), ringFrom(decoded as RingText)),
+    assert.deepEqual(decodeStoredRing(bytes), ringFromVector(decoded as RingVector)),
   'persisted:ownedAddresses': (bytes, decoded) => {
-    const holders = decodeHolders(bytes).map(({ ident, isContainer, cidrs }) => [
+    const holders = decodeLegacyAllocations(bytes).map(({ ident, isContainer, cidrs }) => [
       ident,
       { cidrs: cidrs.map(formatCidr), is_container: isContainer },
     ]);
     assert.deepEqual(Object.fromEntries(holders), decoded);
   },
   'persisted:directPeers': (bytes, decoded) =>
-    assert.deepEqual({ peers: decodeTargets(bytes) }, decoded),
+    assert.deepEqual({ peers: decodeLegacyTargets(bytes) }, decoded),
 };
 
 test('every kind of value in a Weave Net 2 database is decoded', () => {
@@ -62,5 +62,5 @@ test('a truncated value from a Weave Net 2 database always causes a DecodeError'
 test('an uninitialised Weave Net 2 ring yields no state to import', () => {
   const empty = cases.find(({ name }) => name === 'ring before initialisation');
   const ring = decodeStoredRing(Buffer.from(empty?.hex ?? '', 'hex'));
-  assert.equal(toSnapshot(12 as PeerName, ring, [], 7n), null);
+  assert.equal(legacyStateToSnapshot(12 as PeerName, ring, [], 7n), null);
 });

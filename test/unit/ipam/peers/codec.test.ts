@@ -8,21 +8,25 @@ import { DecodeError } from '../../../../core/errors.js';
 import { GobDecoder, gob } from '../../../../core/gob/index.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  decodeState,
+  decodeIpamState,
   decodeUnicast,
-  encodeState,
+  encodeIpamState,
   encodeUnicast,
-  type GossipState,
+  type IpamGossipState,
   type IpamUnicast,
 } from '../../../../ipam/peers/codec.js';
 import { MAX_VOTERS } from '../../../../ipam/ring/paxos.js';
 import { loadVectors } from '../../../support/vectors.js';
-import { rangeFrom } from '../ring/ring-vectors.js';
-import { type StateText, stateFrom, stateText } from '../state-text.js';
+import { rangeFromVector } from '../ring/ring-vectors.js';
+import {
+  type GossipStateVector,
+  gossipStateFromVector,
+  gossipStateToVector,
+} from '../state-text.js';
 
 interface UnicastText {
   readonly type: string;
-  readonly state?: StateText;
+  readonly state?: GossipStateVector;
   readonly range?: { readonly start: string; readonly end: string };
 }
 
@@ -31,7 +35,7 @@ interface GobCase {
   readonly kind: string;
   readonly hex: string;
   readonly rejected_with?: string;
-  readonly decoded?: StateText & UnicastText;
+  readonly decoded?: GossipStateVector & UnicastText;
 }
 
 const { cases, other_encoders: others } = loadVectors<{
@@ -53,7 +57,7 @@ function normal(value: unknown): string {
 function unicastText(message: IpamUnicast | null): unknown {
   if (message === null) return null;
   if (message.type === 'ring-update') {
-    return { type: 'ring_update', state: stateText(message.state) };
+    return { type: 'ring_update', state: gossipStateToVector(message.state) };
   }
   if (message.type === 'handshake') return message;
   return { type: message.type.replace('-', '_'), range: message.range };
@@ -64,7 +68,7 @@ function expectedUnicast(text: UnicastText): unknown {
   const { type, range } = text;
   return {
     type: type === 'space_request_denied' ? 'denied' : type,
-    range: rangeFrom([range?.start ?? '', range?.end ?? '']),
+    range: rangeFromVector([range?.start ?? '', range?.end ?? '']),
   };
 }
 
@@ -77,8 +81,13 @@ for (const [which, list] of [
       if (kind === 'gossip_state') {
         if (decoded === undefined) {
           assert.ok(rejected, name);
-          assert.throws(() => decodeState(bytesOf(hex)), DecodeError, name);
-        } else assert.equal(normal(stateText(decodeState(bytesOf(hex)))), normal(decoded), name);
+          assert.throws(() => decodeIpamState(bytesOf(hex)), DecodeError, name);
+        } else
+          assert.equal(
+            normal(gossipStateToVector(decodeIpamState(bytesOf(hex)))),
+            normal(decoded),
+            name,
+          );
       } else if (kind === 'unicast') {
         const actual = unicastText(decodeUnicast(bytesOf(hex)));
         assert.equal(normal(actual), normal(expectedUnicast(decoded as UnicastText)), name);
@@ -105,29 +114,29 @@ function payloadValue(payload: Uint8Array): string {
 test('encoded IPAM gossip state matches the values written by Weave Net 2', () => {
   for (const { name, kind, hex, decoded } of cases) {
     if (kind !== 'gossip_state' || decoded === undefined) continue;
-    const state = decodeState(bytesOf(hex));
-    const written = encodeState(state);
+    const state = decodeIpamState(bytesOf(hex));
+    const written = encodeIpamState(state);
     // Weave Net 2 never omits the nickname map, and this encoder writes a missing map as an empty
     // one.
     if (state.nicknames.size > 0) {
       assert.equal(payloadValue(written), payloadValue(bytesOf(hex)), name);
     }
-    assert.deepEqual(decodeState(written), state, name);
+    assert.deepEqual(decodeIpamState(written), state, name);
   }
 });
 
 test('an encoded space request matches Weave Net 2 byte for byte, apart from type IDs', () => {
-  const range = rangeFrom(['10.32.0.0', '10.48.0.0']);
+  const range = rangeFromVector(['10.32.0.0', '10.48.0.0']);
   const payload = encodeUnicast({ type: 'space-request', range });
   assert.equal(payload[0], 0);
   assert.equal(payloadValue(payload.slice(1)), '01fc0a20000001fc0a30000000');
 });
 
 const healing = {
-  healers: new Set([1, 2] as PeerName[]),
+  v3Peers: new Set([1, 2] as PeerName[]),
   reclaimAfterMs: 600_000,
   ballot: { step: 'ask', target: 3 as PeerName, round: 2n ** 63n, reason: 'why' },
-  word: {
+  claim: {
     uid: 5n,
     version: 6n,
     ring: 7n,
@@ -138,13 +147,16 @@ const healing = {
 
 test('v3 IPAM fields survive a round trip and are ignored by a legacy decoder', () => {
   const ring = cases.find(({ name }) => name === 'ring right after the election');
-  const state: GossipState = { ...stateFrom(ring?.decoded as StateText), healing };
-  assert.deepEqual(decodeState(encodeState(state)), state);
+  const state: IpamGossipState = {
+    ...gossipStateFromVector(ring?.decoded as GossipStateVector),
+    v3: healing,
+  };
+  assert.deepEqual(decodeIpamState(encodeIpamState(state)), state);
   const legacySchema = gob.struct('gossipState', {
     Now: gob.int64,
     Nicknames: gob.map(gob.uint48, gob.string),
   });
-  const { Nicknames } = new GobDecoder(encodeState(state)).next(legacySchema);
+  const { Nicknames } = new GobDecoder(encodeIpamState(state)).next(legacySchema);
   assert.deepEqual(Nicknames, state.nicknames);
 });
 
@@ -168,12 +180,12 @@ test('Paxos state that lists more peers than the voter limit is rejected', () =>
     const value = Array.from({ length: count }, (_, i) => (i + 1) as PeerName);
     const claims = { promise: origin, accepted: origin, acceptedValue: { value, origin } };
     const paxos = Array.from({ length: voters }, () => ({ node: proposer, claims }));
-    return encodeState({ nowSeconds: 0n, nicknames: new Map(), paxos, ring: null, healing: null });
+    return encodeIpamState({ nowSeconds: 0n, nicknames: new Map(), paxos, ring: null, v3: null });
   };
-  assert.equal(decodeState(voteFor(MAX_VOTERS)).paxos?.length, 1);
-  assert.throws(() => decodeState(voteFor(MAX_VOTERS + 1)), { code: 'gob-count' });
+  assert.equal(decodeIpamState(voteFor(MAX_VOTERS)).paxos?.length, 1);
+  assert.throws(() => decodeIpamState(voteFor(MAX_VOTERS + 1)), { code: 'gob-count' });
   // Too many votes are rejected before they are decoded, because decoding them is expensive.
-  assert.throws(() => decodeState(voteFor(0, MAX_VOTERS + 1)), { code: 'gob-count' });
+  assert.throws(() => decodeIpamState(voteFor(0, MAX_VOTERS + 1)), { code: 'gob-count' });
 });
 
 test('an empty address range causes a decode error', () => {

@@ -6,8 +6,8 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import {
   decodeUnicast,
   encodeUnicast,
-  type Handshake,
   MAX_HANDSHAKE_ENTRIES,
+  type RangeHandshakeMessage,
 } from '../../../../ipam/peers/codec.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
 import { IpamRig } from '../../../sim/world/ipam-rig.js';
@@ -15,16 +15,16 @@ import { IpamRig } from '../../../sim/world/ipam-rig.js';
 /** Returns an encoded handshake from a peer that claims to use the given ranges. */
 function claim(rig: IpamRig, uses: readonly AddressRange[]): Uint8Array {
   const { address: start } = rig.universe;
-  const handshake: Handshake = {
+  const handshake: RangeHandshakeMessage = {
     epoch: 9n,
     confirms: 0n,
     number: 1n,
     answers: 0n,
-    word: { uid: 1n, version: 1n, ring: 0n, owns: [] },
+    claim: { uid: 1n, version: 1n, ring: 0n, owns: [] },
     universe: { start, end: start + 2 ** (32 - rig.universe.prefixLength) },
     readiness: 0,
     wantsRing: false,
-    wantsWord: false,
+    wantsClaim: false,
     uses,
     wanted: [],
     shared: [],
@@ -84,7 +84,7 @@ test('a forged handshake with the maximum sequence number does not lock out the 
   const rig = new IpamRig([1, 2]);
   const [ours, theirs] = [rig.get(1), rig.get(2)];
   rig.pass(20_000);
-  theirs.allocator.handleStandstill(rig.nowMs, false);
+  theirs.allocator.handleStall(rig.nowMs, false);
   rig.drain(theirs);
   const messages = rig.sent.map(({ payload }) => decodeUnicast(payload));
   const said = messages.find((message) => message?.type === 'handshake') ?? assert.fail();
@@ -104,7 +104,7 @@ test('a delayed IPAM handshake from an earlier epoch is ignored', () => {
   const early = claim(rig, []);
   ours.allocator.onGossipUnicast(early, theirs.name, rig.nowMs);
   rig.pass(20_000);
-  theirs.allocator.handleStandstill(rig.nowMs, false);
+  theirs.allocator.handleStall(rig.nowMs, false);
   rig.drain(theirs);
   rig.deliver();
   ours.allocator.onGossipUnicast(early, theirs.name, rig.nowMs);

@@ -2,8 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { encodeUnicast, type Handshake, SIGNATURE } from '../../../../ipam/peers/codec.js';
-import { Signatures } from '../../../../ipam/peers/signatures.js';
+import {
+  encodeUnicast,
+  HANDSHAKE_SIGNATURE_OFFSETS,
+  type RangeHandshakeMessage,
+} from '../../../../ipam/peers/codec.js';
+import { IpamSignatures } from '../../../../ipam/peers/signatures.js';
 import { HostKeys } from '../../../sim/world/host-keys.js';
 
 const HOST = 1 as PeerName;
@@ -11,16 +15,16 @@ const OTHER = 2 as PeerName;
 const ATTACKER = 3 as PeerName;
 const LEGACY = 4 as PeerName;
 const RANGE_CLAIM = { uid: 7n, version: 1n, ring: 5n, owns: [{ start: 256, end: 512 }] };
-const HANDSHAKE: Handshake = {
+const HANDSHAKE: RangeHandshakeMessage = {
   epoch: 9n,
   confirms: 0n,
   number: 3n,
   answers: 0n,
-  word: RANGE_CLAIM,
+  claim: RANGE_CLAIM,
   universe: { start: 0, end: 1024 },
   readiness: 0,
   wantsRing: false,
-  wantsWord: false,
+  wantsClaim: false,
   uses: [],
   wanted: [],
   shared: [],
@@ -29,7 +33,7 @@ const HANDSHAKE: Handshake = {
 };
 
 const keys = new HostKeys();
-const signaturesOf = (name: PeerName) => new Signatures(name, { keys: keys.of(name) });
+const signaturesOf = (name: PeerName) => new IpamSignatures(name, { keys: keys.of(name) });
 const host = signaturesOf(HOST);
 const other = signaturesOf(OTHER);
 const attacker = signaturesOf(ATTACKER);
@@ -37,30 +41,31 @@ const attacker = signaturesOf(ATTACKER);
 test('a signed IPAM handshake verifies only for its sender and recipient, and only if unmodified', () => {
   const payload = encodeUnicast({ type: 'handshake', handshake: HANDSHAKE });
   host.signHandshake(OTHER, payload);
-  assert.ok(other.isHandshakeOf(HOST, payload, 0));
-  assert.ok(!attacker.isHandshakeOf(HOST, payload, 0), 'sent to somebody else');
-  assert.ok(!other.isHandshakeOf(ATTACKER, payload, 0), 'in another name');
-  assert.ok(!other.isHandshakeOf(LEGACY, payload, 0), 'of a host without a card');
+  assert.ok(other.verifyHandshake(HOST, payload, 0));
+  assert.ok(!attacker.verifyHandshake(HOST, payload, 0), 'sent to somebody else');
+  assert.ok(!other.verifyHandshake(ATTACKER, payload, 0), 'in another name');
+  assert.ok(!other.verifyHandshake(LEGACY, payload, 0), 'of a host without a card');
   const changed = payload.slice();
-  changed[SIGNATURE.end + 200] = (changed[SIGNATURE.end + 200] ?? 0) ^ 1;
-  assert.ok(!other.isHandshakeOf(HOST, changed, 0));
+  changed[HANDSHAKE_SIGNATURE_OFFSETS.end + 200] =
+    (changed[HANDSHAKE_SIGNATURE_OFFSETS.end + 200] ?? 0) ^ 1;
+  assert.ok(!other.verifyHandshake(HOST, changed, 0));
 });
 
 test('the signature on a range claim covers all of its fields', () => {
-  const signed = host.signWord(RANGE_CLAIM);
-  assert.equal(host.signWord(RANGE_CLAIM), signed, 'signed once');
-  assert.ok(other.isWordOf(HOST, signed, 0));
-  assert.ok(!other.isWordOf(ATTACKER, signed, 0));
+  const signed = host.signClaim(RANGE_CLAIM);
+  assert.equal(host.signClaim(RANGE_CLAIM), signed, 'signed once');
+  assert.ok(other.verifyClaim(HOST, signed, 0));
+  assert.ok(!other.verifyClaim(ATTACKER, signed, 0));
   for (const change of [{ uid: 8n }, { version: 2n }, { ring: 6n }, { owns: [] }]) {
-    assert.ok(!other.isWordOf(HOST, { ...signed, ...change }, 0), Object.keys(change).join());
+    assert.ok(!other.verifyClaim(HOST, { ...signed, ...change }, 0), Object.keys(change).join());
   }
 });
 
 test('IPAM signature checks are rate-limited during a flood of forged messages', () => {
   const receiver = signaturesOf(OTHER);
   const forged = { ...RANGE_CLAIM, signature: new Uint8Array(64) };
-  const signed = host.signWord(RANGE_CLAIM);
-  for (let i = 0; i < 10_000; i++) receiver.isWordOf(HOST, forged, 0);
-  assert.ok(!receiver.isWordOf(HOST, signed, 0), 'it is sent again');
-  assert.ok(receiver.isWordOf(HOST, signed, 10));
+  const signed = host.signClaim(RANGE_CLAIM);
+  for (let i = 0; i < 10_000; i++) receiver.verifyClaim(HOST, forged, 0);
+  assert.ok(!receiver.verifyClaim(HOST, signed, 0), 'it is sent again');
+  assert.ok(receiver.verifyClaim(HOST, signed, 10));
 });

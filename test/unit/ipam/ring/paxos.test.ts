@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/peer-name.js';
-import { Consensus, type NodeEntry, type ProposalId } from '../../../../ipam/ring/paxos.js';
+import { PaxosNode, type PaxosNodeEntry, type ProposalId } from '../../../../ipam/ring/paxos.js';
 import { loadVectors } from '../../../support/vectors.js';
 
 interface ProposalText {
@@ -40,7 +40,7 @@ const showProposal = ({ round, proposer }: ProposalId): string =>
 const showNames = (names: readonly PeerName[]): string =>
   names.map(formatPeerName).sort().join(' ');
 
-function showEntry({ node, claims }: NodeEntry): string {
+function showEntry({ node, claims }: PaxosNodeEntry): string {
   const { promise, accepted, acceptedValue } = claims;
   return [
     `${formatPeerName(node.name)} ${node.uid}`,
@@ -67,18 +67,18 @@ test('Paxos state matches the exchanges recorded from Weave Net 2', () => {
     'ipam/paxos.json',
   );
   for (const { name, steps } of scenarios) {
-    const nodes = new Map<string, Consensus>();
+    const nodes = new Map<string, PaxosNode>();
     for (const [i, step] of steps.entries()) {
       const where = `${name}, step ${i} ${step.event} ${step.node}`;
       if (step.event === 'new_node') {
         const self = { name: parsePeerName(step.name ?? ''), uid: BigInt(step.uid ?? 0) };
-        nodes.set(step.node, new Consensus(self));
+        nodes.set(step.node, new PaxosNode(self));
       }
-      const node = nodes.get(step.node) as Consensus;
+      const node = nodes.get(step.node) as PaxosNode;
       if (step.quorum !== undefined) node.setQuorum(step.quorum);
       if (step.event === 'propose') node.propose();
       if (step.event === 'receive') {
-        const sender = nodes.get(step.from ?? '') as Consensus;
+        const sender = nodes.get(step.from ?? '') as PaxosNode;
         const { learnt, changed } = node.merge(sender.knowledge);
         assert.equal(learnt, step.learnt, where);
         if (step.claims_changed !== undefined) assert.equal(changed, step.claims_changed, where);
@@ -103,19 +103,19 @@ test('Paxos state matches the exchanges recorded from Weave Net 2', () => {
 
 test('a restored Paxos node remembers its promise', () => {
   const first = { name: 1 as PeerName, uid: 7n };
-  const other = new Consensus({ name: 2 as PeerName, uid: 9n });
+  const other = new PaxosNode({ name: 2 as PeerName, uid: 9n });
   other.setQuorum(2);
   other.propose();
-  const node = new Consensus(first);
+  const node = new PaxosNode(first);
   node.merge(other.knowledge);
-  const again = new Consensus(first);
-  again.restore([node.ownEntry as NodeEntry]);
+  const again = new PaxosNode(first);
+  again.restore([node.ownEntry as PaxosNodeEntry]);
   assert.deepEqual(again.ownEntry, node.ownEntry);
   assert.equal(again.ownEntry?.claims.promise.proposer.name, 2);
 });
 
 test('a Paxos promise with the maximum round number is ignored', () => {
-  const node = new Consensus({ name: 1 as PeerName, uid: 7n });
+  const node = new PaxosNode({ name: 1 as PeerName, uid: 7n });
   const proposer = { name: 2 as PeerName, uid: 9n };
   const promise = { round: 2n ** 64n - 1n, proposer };
   const none = { round: 0n, proposer: { name: 0 as PeerName, uid: 0n } };

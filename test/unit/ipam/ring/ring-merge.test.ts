@@ -3,17 +3,25 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIpv4 } from '../../../../core/ipv4.js';
 import { Ring } from '../../../../ipam/ring/ring.js';
-import { breakTieByFree, checkMergeable, mergeRings } from '../../../../ipam/ring/ring-merge.js';
-import { contains } from '../../../../ipam/space/range.js';
+import {
+  breakTieByFreeCount,
+  checkMergeable,
+  mergeRings,
+} from '../../../../ipam/ring/ring-merge.js';
+import { rangeContains } from '../../../../ipam/space/range.js';
 import { loadVectors } from '../../../support/vectors.js';
-import { type RingText, ringFrom, showEntries } from './ring-vectors.js';
+import { formatRingEntries, type RingVector, ringFromVector } from './ring-vectors.js';
 
 interface MergeCase {
   readonly name: string;
-  readonly ours: RingText;
-  readonly theirs: RingText;
+  readonly ours: RingVector;
+  readonly theirs: RingVector;
   readonly in_use: readonly string[];
-  readonly result: { readonly error?: string; readonly updated: boolean; readonly ring: RingText };
+  readonly result: {
+    readonly error?: string;
+    readonly updated: boolean;
+    readonly ring: RingVector;
+  };
 }
 
 const { cases } = loadVectors<{ cases: MergeCase[] }>('ipam/ring-merge.json');
@@ -32,14 +40,14 @@ const DEVIATIONS: Readonly<Record<string, string>> = {
 };
 
 function merge({ ours, theirs, in_use }: MergeCase): { updated: boolean; entries: string[] } {
-  const state = ringFrom(ours);
-  const received = ringFrom(theirs);
+  const state = ringFromVector(ours);
+  const received = ringFromVector(theirs);
   const ring = new Ring({ start: state.start, end: state.end }, state.peer);
   ring.install(state.entries, state.seeds);
   const owned = ring.rangesOf(state.peer);
   const used = new Set(in_use.map(parseIpv4));
   const isFree = (address: number): boolean =>
-    owned.some((range) => contains(range, address)) && !used.has(parseIpv4Number(address));
+    owned.some((range) => rangeContains(range, address)) && !used.has(parseIpv4Number(address));
   checkMergeable(state, received);
   const result = mergeRings(state.peer, state, received, {
     isInUse: ({ start, end }) => {
@@ -49,10 +57,10 @@ function merge({ ours, theirs, in_use }: MergeCase): { updated: boolean; entries
     resolve: ({ text }) => {
       throw new Error(text);
     },
-    breakTie: breakTieByFree,
+    breakTie: breakTieByFreeCount,
   });
   ring.install(result.entries, result.seeds);
-  return { updated: result.changed, entries: showEntries(ring.entries) };
+  return { updated: result.changed, entries: formatRingEntries(ring.entries) };
 }
 
 const parseIpv4Number = (address: number) => address as ReturnType<typeof parseIpv4>;
@@ -61,7 +69,7 @@ test('ring merging matches Weave Net 2 except for the documented differences', (
   const wrong: string[] = [];
   for (const vector of cases) {
     const { error, updated, ring } = vector.result;
-    const expected = error || { updated, entries: showEntries(ringFrom(ring).entries) };
+    const expected = error || { updated, entries: formatRingEntries(ringFromVector(ring).entries) };
     let actual: ReturnType<typeof merge> | string;
     try {
       actual = merge(vector);

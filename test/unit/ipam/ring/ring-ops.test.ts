@@ -9,44 +9,50 @@ import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/p
 import { HAND_OVER_INCREMENT, Ring } from '../../../../ipam/ring/ring.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 import { loadVectors } from '../../../support/vectors.js';
-import { type RangeText, type RingText, rangeFrom, ringFrom, showEntries } from './ring-vectors.js';
+import {
+  formatRingEntries,
+  type RangeVector,
+  type RingVector,
+  rangeFromVector,
+  ringFromVector,
+} from './ring-vectors.js';
 
 interface RingOps {
-  division: { start: string; end: string; peers: string[]; ring: RingText }[];
+  division: { start: string; end: string; peers: string[]; ring: RingVector }[];
   grants: {
     name: string;
-    before: RingText;
-    after?: RingText;
+    before: RingVector;
+    after?: RingVector;
     panic?: string;
     grant: { start: string; end: string; to: string };
-    owned_by_us: RangeText[];
-    owned_by_them: RangeText[];
+    owned_by_us: RangeVector[];
+    owned_by_them: RangeVector[];
   }[];
   transfers: {
     name: string;
-    before: RingText;
-    after: RingText;
+    before: RingVector;
+    after: RingVector;
     from: string;
     to: string;
-    new_ranges: RangeText[] | null;
+    new_ranges: RangeVector[] | null;
   }[];
   report_free: {
     name: string;
-    before: RingText;
-    after?: RingText;
+    before: RingVector;
+    after?: RingVector;
     free: Record<string, number>;
     updated?: boolean;
     panic?: string;
   }[];
   ownership: {
-    ring: RingText;
+    ring: RingVector;
     owner: Record<string, string>;
-    owned_by_us: RangeText[];
-    owned_by_0b: RangeText[];
-    all_range_info: { peer: string; range: RangeText; version: number }[];
+    owned_by_us: RangeVector[];
+    owned_by_0b: RangeVector[];
+    all_range_info: { peer: string; range: RangeVector; version: number }[];
   }[];
   choose_peers: {
-    ring: RingText;
+    ring: RingVector;
     start: string;
     end: string;
     candidates: string[];
@@ -56,19 +62,23 @@ interface RingOps {
 
 const ops = loadVectors<RingOps>('ipam/ring-ops.json');
 
-function load(text: RingText): Ring {
-  const state = ringFrom(text);
+function load(text: RingVector): Ring {
+  const state = ringFromVector(text);
   const ring = new Ring({ start: state.start, end: state.end }, state.peer);
   ring.install(state.entries, state.seeds);
   return ring;
 }
 
-const expectEntries = (ring: Ring, text: RingText, name: string): void =>
-  assert.deepEqual(showEntries(ring.entries), showEntries(ringFrom(text).entries), name);
+const expectEntries = (ring: Ring, text: RingVector, name: string): void =>
+  assert.deepEqual(
+    formatRingEntries(ring.entries),
+    formatRingEntries(ringFromVector(text).entries),
+    name,
+  );
 
 test('the initial split of the allocation range matches Weave Net 2', () => {
   for (const { start, end, peers, ring: expected } of ops.division) {
-    const ring = new Ring(rangeFrom([start, end]), parsePeerName(expected.peer));
+    const ring = new Ring(rangeFromVector([start, end]), parsePeerName(expected.peer));
     ring.divide(peers.map(parsePeerName));
     expectEntries(ring, expected, peers.join(' '));
     assert.deepEqual(ring.seeds.map(formatPeerName), expected.seeds);
@@ -78,7 +88,7 @@ test('the initial split of the allocation range matches Weave Net 2', () => {
 test('granting a range updates the ring the same way as in Weave Net 2', () => {
   for (const { name, before, after, grant, ...owned } of ops.grants) {
     const ring = load(before);
-    const range = rangeFrom([grant.start, grant.end]);
+    const range = rangeFromVector([grant.start, grant.end]);
     const to = parsePeerName(grant.to);
     if (after === undefined) {
       assert.throws(() => ring.grant(range, to), name);
@@ -86,8 +96,11 @@ test('granting a range updates the ring the same way as in Weave Net 2', () => {
     }
     ring.grant(range, to);
     expectEntries(ring, after, name);
-    assert.deepEqual(ring.rangesOf(parsePeerName(before.peer)), owned.owned_by_us.map(rangeFrom));
-    assert.deepEqual(ring.rangesOf(to), owned.owned_by_them.map(rangeFrom), name);
+    assert.deepEqual(
+      ring.rangesOf(parsePeerName(before.peer)),
+      owned.owned_by_us.map(rangeFromVector),
+    );
+    assert.deepEqual(ring.rangesOf(to), owned.owned_by_them.map(rangeFromVector), name);
   }
 });
 
@@ -96,7 +109,7 @@ test('transferring the ranges of a peer updates the ring the same way as in Weav
     const ring = load(before);
     const taken = ring.transfer(parsePeerName(from), parsePeerName(to), HAND_OVER_INCREMENT);
     expectEntries(ring, after, name);
-    assert.deepEqual(taken, (expected ?? []).map(rangeFrom), name);
+    assert.deepEqual(taken, (expected ?? []).map(rangeFromVector), name);
   }
 });
 
@@ -122,14 +135,14 @@ test('range owner lookups match Weave Net 2', () => {
       assert.equal(ring.ownerOf(parseIpv4(address)), parsePeerName(owner), address);
     }
     const us = parsePeerName(vector.ring.peer);
-    assert.deepEqual(ring.rangesOf(us), vector.owned_by_us.map(rangeFrom));
-    assert.deepEqual(ring.rangesOf(0x0b as PeerName), vector.owned_by_0b.map(rangeFrom));
+    assert.deepEqual(ring.rangesOf(us), vector.owned_by_us.map(rangeFromVector));
+    assert.deepEqual(ring.rangesOf(0x0b as PeerName), vector.owned_by_0b.map(rangeFromVector));
     const infos = ring
       .ranges()
       .map((r) => `${r.start} ${r.end} ${r.peer} ${r.version}`)
       .sort();
     const expected = vector.all_range_info.map(({ range, peer, version }) => {
-      const { start, end } = rangeFrom(range);
+      const { start, end } = rangeFromVector(range);
       return `${start} ${end} ${parsePeerName(peer)} ${version}`;
     });
     assert.deepEqual(infos, expected.sort());
@@ -140,7 +153,7 @@ test('peers are chosen for space requests with about the same frequencies as in 
   const random = new SeededRandom(5);
   for (const vector of ops.choose_peers) {
     const ring = load(vector.ring);
-    const range = rangeFrom([vector.start, vector.end]);
+    const range = rangeFromVector([vector.start, vector.end]);
     const firsts = new Map<string, number>();
     const runs = 4000;
     // Weave Net 2 finds no owner for addresses before the first token, where the last range wraps

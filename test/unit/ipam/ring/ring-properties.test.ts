@@ -6,15 +6,11 @@ import type { Ipv4 } from '../../../../core/ipv4.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { RingState } from '../../../../ipam/interfaces.js';
 import { Ring, TAKE_OVER_INCREMENT } from '../../../../ipam/ring/ring.js';
-import {
-  checkMergeable,
-  mergeRings,
-  resolveAmongHealers,
-} from '../../../../ipam/ring/ring-merge.js';
+import { checkMergeable, mergeRings, resolveV3Conflict } from '../../../../ipam/ring/ring-merge.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
 import { RangeSet } from '../../../../ipam/space/range-set.js';
-import { Space } from '../../../../ipam/space/space.js';
-import { showEntries } from './ring-vectors.js';
+import { LocalAddressSpace } from '../../../../ipam/space/space.js';
+import { formatRingEntries } from './ring-vectors.js';
 
 const RANGE: AddressRange = { start: 64, end: 128 };
 const PEERS = [1, 2, 3] as PeerName[];
@@ -41,7 +37,7 @@ function merge(localPeer: PeerName, ours: RingState, theirs: RingState): RingSta
   checkMergeable(ours, theirs);
   const { entries, seeds } = mergeRings(localPeer, ours, theirs, {
     isInUse: () => true,
-    resolve: resolveAmongHealers,
+    resolve: resolveV3Conflict,
     breakTie: (a, b) => (b.peer < a.peer ? 'take' : 'keep'),
   });
   return { ...ours, entries, seeds };
@@ -86,8 +82,11 @@ test('ring merging on an observer is commutative, associative and idempotent', (
       const join = (x: RingState, y: RingState): RingState => merge(OBSERVER, x, y);
       assert.deepEqual(owners(join(a, b)), owners(join(b, a)));
       assert.deepEqual(owners(join(join(a, b), c)), owners(join(a, join(b, c))));
-      assert.deepEqual(showEntries(join(a, a).entries), showEntries(a.entries));
-      assert.deepEqual(showEntries(join(join(a, b), b).entries), showEntries(join(a, b).entries));
+      assert.deepEqual(formatRingEntries(join(a, a).entries), formatRingEntries(a.entries));
+      assert.deepEqual(
+        formatRingEntries(join(join(a, b), b).entries),
+        formatRingEntries(join(a, b).entries),
+      );
     }),
   );
 });
@@ -152,7 +151,7 @@ test('a RangeSet behaves like a plain set of addresses', () => {
 test('a donated range contains only free addresses, and losing ownership reports the lost ranges', () => {
   fc.assert(
     fc.property(fc.array(fc.integer({ min: 64, max: 127 }), { maxLength: 40 }), (claims) => {
-      const space = new Space(0);
+      const space = new LocalAddressSpace(0);
       space.setOwned([RANGE]);
       for (const address of claims) space.claim(address as Ipv4);
       const used = space.usedCount;

@@ -4,9 +4,9 @@ import { formatPeerName, type PeerName, parsePeerName } from '../../../../core/p
 import type { RingState } from '../../../../ipam/interfaces.js';
 import type { AddressRange } from '../../../../ipam/space/range.js';
 
-export type RangeText = readonly [start: string, end: string];
+export type RangeVector = readonly [start: string, end: string];
 
-export interface RingText {
+export interface RingVector {
   readonly start: string;
   readonly end: string;
   readonly peer: string;
@@ -20,13 +20,13 @@ export interface RingText {
 }
 
 /** Parses an address range. An end address of 0.0.0.0 means 2^32. */
-export function rangeFrom([start, end]: RangeText): AddressRange {
+export function rangeFromVector([start, end]: RangeVector): AddressRange {
   return { start: parseIpv4(start), end: parseIpv4(end) || 2 ** 32 };
 }
 
-export function ringFrom(text: RingText): RingState & { peer: PeerName } {
+export function ringFromVector(text: RingVector): RingState & { peer: PeerName } {
   return {
-    ...rangeFrom([text.start, text.end]),
+    ...rangeFromVector([text.start, text.end]),
     start: parseIpv4(text.start),
     peer: parsePeerName(text.peer),
     entries: text.entries.map(({ token, peer, version, free }) => ({
@@ -40,7 +40,7 @@ export function ringFrom(text: RingText): RingState & { peer: PeerName } {
 }
 
 /** Formats each ring entry as a string for comparison. */
-export function showEntries(entries: RingState['entries']): string[] {
+export function formatRingEntries(entries: RingState['entries']): string[] {
   return entries.map(
     ({ token, peer, version, free }) => `${token} ${formatPeerName(peer)} v${version} f${free}`,
   );

@@ -4,20 +4,20 @@ import { test } from 'node:test';
 import { type Ipv4, parseCidr, parseIpv4 } from '../../../../core/ipv4.js';
 import {
   type AddressRange,
-  contains,
+  cidrToHostRange,
+  cidrToRange,
   formatRange,
   formatRangeAsCidr,
-  hostRangeOf,
   isSubnet,
   largestBlock,
   mergeAdjacent,
-  overlaps,
   parseSubnet,
-  rangeOf,
+  rangeContains,
+  rangesOverlap,
 } from '../../../../ipam/space/range.js';
-import { Space } from '../../../../ipam/space/space.js';
+import { LocalAddressSpace } from '../../../../ipam/space/space.js';
 import { loadVectors } from '../../../support/vectors.js';
-import { type RangeText, rangeFrom } from '../ring/ring-vectors.js';
+import { type RangeVector, rangeFromVector } from '../ring/ring-vectors.js';
 
 interface AddressVectors {
   parse_cidr: {
@@ -25,20 +25,20 @@ interface AddressVectors {
     error?: string;
     addr: string;
     prefix_len: number;
-    range: RangeText;
-    host_range?: RangeText;
+    range: RangeVector;
+    host_range?: RangeVector;
     is_subnet: boolean;
   }[];
   parse_ip: { input: string; error?: string; uint32: number }[];
   ranges: {
-    range: RangeText;
+    range: RangeVector;
     as_cidr_string: string;
-    biggest_cidr_range: RangeText;
+    biggest_cidr_range: RangeVector;
     cidrs: string[];
     string: string;
   }[];
-  merge_adjacent: { in: RangeText[]; out: RangeText[] }[];
-  overlaps: { a: RangeText; b: RangeText; overlaps: boolean; a_contains_b_start: boolean }[];
+  merge_adjacent: { in: RangeVector[]; out: RangeVector[] }[];
+  overlaps: { a: RangeVector; b: RangeVector; overlaps: boolean; a_contains_b_start: boolean }[];
 }
 
 const vectors = loadVectors<AddressVectors>('ipam/address.json');
@@ -51,14 +51,14 @@ test('CIDR parsing matches Weave Net 2', () => {
     }
     const cidr = parseCidr(input.replace('/024', '/24'));
     // Weave Net 2 overflows at 2^32, so its /0 is empty. Here /0 contains every address.
-    const expected = cidr.prefixLength === 0 ? { start: 0, end: 2 ** 32 } : rangeFrom(range);
+    const expected = cidr.prefixLength === 0 ? { start: 0, end: 2 ** 32 } : rangeFromVector(range);
     assert.equal(cidr.address, parseIpv4(addr), input);
-    assert.deepEqual(rangeOf(cidr), expected, input);
+    assert.deepEqual(cidrToRange(cidr), expected, input);
     assert.equal(isSubnet(cidr), is_subnet, input);
     if (host === undefined || cidr.prefixLength > 30) continue;
     // Compare the range of usable host addresses, which is checked only for /30 and larger subnets.
-    assert.equal(hostRangeOf(cidr).start, parseIpv4(host[0]), input);
-    assert.equal(hostRangeOf(cidr).end, parseIpv4(host[1]), input);
+    assert.equal(cidrToHostRange(cidr).start, parseIpv4(host[0]), input);
+    assert.equal(cidrToHostRange(cidr).end, parseIpv4(host[1]), input);
   }
 });
 
@@ -72,22 +72,26 @@ test('IPv4 address parsing matches Weave Net 2, but rejects IPv6 notation', () =
 
 test('address ranges are split, merged and formatted the same way as in Weave Net 2', () => {
   for (const vector of vectors.ranges) {
-    const range = rangeFrom(vector.range);
+    const range = rangeFromVector(vector.range);
     assert.equal(formatRange(range), vector.string);
     assert.equal(formatRangeAsCidr(range), vector.as_cidr_string);
-    assert.deepEqual(largestBlock(range), rangeFrom(vector.biggest_cidr_range), vector.string);
+    assert.deepEqual(
+      largestBlock(range),
+      rangeFromVector(vector.biggest_cidr_range),
+      vector.string,
+    );
   }
   for (const { in: input, out } of vectors.merge_adjacent) {
-    assert.deepEqual(mergeAdjacent(input.map(rangeFrom)), out.map(rangeFrom));
+    assert.deepEqual(mergeAdjacent(input.map(rangeFromVector)), out.map(rangeFromVector));
   }
   for (const { a, b, overlaps: expected, a_contains_b_start: inside } of vectors.overlaps) {
-    assert.equal(overlaps(rangeFrom(a), rangeFrom(b)), expected);
-    assert.equal(contains(rangeFrom(a), rangeFrom(b).start), inside);
+    assert.equal(rangesOverlap(rangeFromVector(a), rangeFromVector(b)), expected);
+    assert.equal(rangeContains(rangeFromVector(a), rangeFromVector(b).start), inside);
   }
 });
 
 test('an address range can include 255.255.255.255', () => {
-  assert.deepEqual(rangeOf(parseCidr('255.255.255.0/24')), { start: 0xffffff00, end: 2 ** 32 });
+  assert.deepEqual(cidrToRange(parseCidr('255.255.255.0/24')), { start: 0xffffff00, end: 2 ** 32 });
 });
 
 test('undersized and misaligned subnets are rejected with the Weave Net 2 error messages', () => {
@@ -100,14 +104,14 @@ test('undersized and misaligned subnets are rejected with the Weave Net 2 error 
 
 interface SpaceStep {
   op: string;
-  ranges?: RangeText[];
-  range?: RangeText;
-  donated?: RangeText;
+  ranges?: RangeVector[];
+  range?: RangeVector;
+  donated?: RangeVector;
   address?: string;
   ok?: boolean;
   count?: number;
   text?: string;
-  after: { free: RangeText[]; ours: RangeText[]; num_free: number; num_owned: number };
+  after: { free: RangeVector[]; ours: RangeVector[]; num_free: number; num_owned: number };
 }
 
 /**
@@ -115,7 +119,7 @@ interface SpaceStep {
  * the free addresses, rounded down, so it donates only a quarter once one address is in use. This
  * allocator donates half.
  */
-const HALVES: Readonly<Record<string, { step: number; given: RangeText }>> = {
+const HALVES: Readonly<Record<string, { step: number; given: RangeVector }>> = {
   'donate with one allocated address at the bottom (typical second peer joins)': {
     step: 2,
     given: ['10.40.0.0', '10.48.0.0'],
@@ -126,13 +130,13 @@ const HALVES: Readonly<Record<string, { step: number; given: RangeText }>> = {
   },
 };
 
-function runSpaceStep(space: Space, step: SpaceStep): void {
+function runSpaceStep(space: LocalAddressSpace, step: SpaceStep): void {
   const address = parseIpv4(step.address ?? '0.0.0.0');
-  const range = rangeFrom(step.range ?? ['0.0.0.0', '0.0.0.0']);
+  const range = rangeFromVector(step.range ?? ['0.0.0.0', '0.0.0.0']);
   switch (step.op) {
     case 'add_ranges':
     case 'update_ranges': {
-      const all = [...space.ownedRanges, ...(step.ranges ?? []).map(rangeFrom)];
+      const all = [...space.ownedRanges, ...(step.ranges ?? []).map(rangeFromVector)];
       space.setOwned(union(all));
       return;
     }
@@ -149,10 +153,13 @@ function runSpaceStep(space: Space, step: SpaceStep): void {
       assert.equal(space.countFree(range), step.count);
       return;
     case 'owned_ranges':
-      assert.deepEqual(space.ownedRanges, (step.ranges ?? []).map(rangeFrom));
+      assert.deepEqual(space.ownedRanges, (step.ranges ?? []).map(rangeFromVector));
       return;
     case 'donate':
-      assert.deepEqual(space.donate(range), step.ok ? rangeFrom(step.donated as RangeText) : null);
+      assert.deepEqual(
+        space.donate(range),
+        step.ok ? rangeFromVector(step.donated as RangeVector) : null,
+      );
       return;
     case 'note': {
       const all = space.ownedRanges[0] as AddressRange;
@@ -183,17 +190,20 @@ test('free space tracking matches the operation sequences recorded from Weave Ne
     'ipam/space.json',
   );
   for (const { name, steps } of sequences) {
-    const space = new Space(0);
+    const space = new LocalAddressSpace(0);
     for (const [i, step] of steps.entries()) {
       const half = HALVES[name];
       if (half?.step === i) {
-        assert.deepEqual(space.donate(rangeFrom(step.range as RangeText)), rangeFrom(half.given));
+        assert.deepEqual(
+          space.donate(rangeFromVector(step.range as RangeVector)),
+          rangeFromVector(half.given),
+        );
         break;
       }
       const where = `${name}, step ${i} ${step.op}`;
       runSpaceStep(space, step);
-      assert.deepEqual(space.freeRanges, step.after.free.map(rangeFrom), where);
-      assert.deepEqual(space.usedRanges(), step.after.ours.map(rangeFrom), where);
+      assert.deepEqual(space.freeRanges, step.after.free.map(rangeFromVector), where);
+      assert.deepEqual(space.usedRanges(), step.after.ours.map(rangeFromVector), where);
       assert.equal(space.freeCount, step.after.num_free, where);
       assert.equal(space.usedCount, step.after.num_owned, where);
     }

@@ -5,10 +5,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ipv4 } from '../../../../core/ipv4.js';
-import { Space } from '../../../../ipam/space/space.js';
+import { LocalAddressSpace } from '../../../../ipam/space/space.js';
 
 test('the most recently freed address is reallocated last', () => {
-  const space = new Space(2);
+  const space = new LocalAddressSpace(2);
   const all = { start: 100, end: 104 };
   space.setOwned([all]);
   assert.deepEqual([space.allocate(all), space.allocate(all)], [100, 101]);

@@ -11,15 +11,15 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
-import { ApiClient, ApiFailure } from '../../../../kubernetes/client/client.js';
-import { ApiFollower } from '../../../../kubernetes/client/follower.js';
+import { KubernetesApiError, KubernetesClient } from '../../../../kubernetes/client/client.js';
+import { ResourceWatcher } from '../../../../kubernetes/client/resource-watcher.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { KubernetesApi } from '../../../support/fakes/kubernetes-api.js';
 import { requireTool } from '../../../support/requirements.js';
 import { waitFor } from '../../../support/wait.js';
 
 const LIMIT_MS = 20_000;
-const LIST_NODES = { method: 'GET', path: '/api/v1/nodes', right: 'list nodes' } as const;
+const LIST_NODES = { method: 'GET', path: '/api/v1/nodes', permission: 'list nodes' } as const;
 
 function tempFolder(t: TestContext): string {
   const folder = mkdtempSync(join(tmpdir(), 'weave-api-'));
@@ -37,10 +37,10 @@ function certificate(folder: string): { readonly key: string; readonly cert: str
   return { key: readFileSync(key, 'utf8'), cert: readFileSync(cert, 'utf8') };
 }
 
-async function patchAs(client: ApiClient, api: KubernetesApi): Promise<string | undefined> {
+async function patchAs(client: KubernetesClient, api: KubernetesApi): Promise<string | undefined> {
   const body = { type: 'application/strategic-merge-patch+json', value: {} };
   const path = '/api/v1/nodes/a/status';
-  await client.json({ method: 'PATCH', path, right: 'patch nodes/status', body });
+  await client.json({ method: 'PATCH', path, permission: 'patch nodes/status', body });
   return api.patches.at(-1)?.authorization;
 }
 
@@ -51,7 +51,7 @@ test('the Kubernetes client picks up a rotated CA certificate and service accoun
   writeFileSync(join(folder, 'ca.crt'), first.cert);
   writeFileSync(join(folder, 'token'), 'one\n');
   const api = KubernetesApi.start({ tls: first });
-  const client = new ApiClient({ KUBE_API: api.url, KUBE_CREDENTIALS: folder });
+  const client = new KubernetesClient({ KUBE_API: api.url, KUBE_CREDENTIALS: folder });
   t.after(() => client.close());
   assert.equal(await patchAs(client, api), 'Bearer one');
   writeFileSync(join(folder, 'token'), 'two\n');
@@ -69,11 +69,11 @@ test('the Kubernetes client picks up a rotated CA certificate and service accoun
 test('the Kubernetes client names the missing permission on a 403 and times out on an unresponsive server', async (t) => {
   const api = KubernetesApi.start();
   t.after(() => api.down());
-  const client = new ApiClient({ KUBE_API: api.url });
+  const client = new KubernetesClient({ KUBE_API: api.url });
   t.after(() => client.close());
   api.forbidden = 'nodes';
   await assert.rejects(client.json(LIST_NODES), (error) => {
-    assert.ok(error instanceof ApiFailure);
+    assert.ok(error instanceof KubernetesApiError);
     assert.equal(error.status, 403);
     assert.match(error.message, /is not allowed to list nodes/);
     return true;
@@ -85,7 +85,7 @@ test('the Kubernetes client names the missing permission on a 403 and times out 
 test('a watcher recovers from API outages, closed watches and expired resource versions', async (t) => {
   const api = KubernetesApi.start();
   t.after(() => api.down());
-  const client = new ApiClient({ KUBE_API: api.url });
+  const client = new KubernetesClient({ KUBE_API: api.url });
   const seen = new Set<string>();
   const failures: (string | null)[] = [];
   const nameOf = (object: unknown): string =>
@@ -111,7 +111,7 @@ test('a watcher recovers from API outages, closed watches and expired resource v
     failing: () => {},
   };
   const kinds = [sink, other].map((one) => ({ path: LIST_NODES.path, sink: one }));
-  const follower = new ApiFollower(client, kinds, {
+  const follower = new ResourceWatcher(client, kinds, {
     clock: systemClock,
     random: { ...systemRandom, float: () => 0.5 },
   });

@@ -156,7 +156,7 @@ test('restarts a paginated list from the first page if a later page fails', () =
 test('treats an unknown resource type as empty until the API server supports it', () => {
   const r = rig();
   r.next();
-  r.reflector.handleAbsence(r.nowMs);
+  r.reflector.handleMissingKind(r.nowMs);
   assert.deepEqual([r.sinkCalls, r.reflector.synced], [['all 0'], true]);
   assert.deepEqual(r.next(), { kind: 'list', continueToken: '' });
   assert.equal(r.nowMs, 15_000);

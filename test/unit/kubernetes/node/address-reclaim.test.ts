@@ -9,12 +9,12 @@ import {
 } from '../../../../kubernetes/node/address-reclaim.js';
 import {
   type Annotations,
-  gonePeers,
-  readRecord,
+  decodeClusterRecord,
+  encodeClusterRecord,
+  reclaimablePeers,
   withoutPeer,
   withPeer,
-  withTaker,
-  writeRecord,
+  withReclaimMarker,
 } from '../../../../kubernetes/node/cluster-record.js';
 
 const A = '7a:00:00:00:00:0a';
@@ -84,17 +84,17 @@ class Rig {
 describe('the peer list in the ConfigMap', () => {
   it('uses the Weave Net 2 peer list format and preserves unrelated annotations', () => {
     const stored = { ...annotations({ [A]: 'node-a', [B]: 'node-b' }, { [B]: A }), other: 'x' };
-    const record = readRecord(stored);
+    const record = decodeClusterRecord(stored);
     assert.deepEqual(record.peers[1], { peer: B, node: 'node-b' });
-    assert.equal(record.takers.get(B), A);
-    assert.deepEqual(writeRecord(stored, record), stored);
-    const removed = writeRecord(stored, withoutPeer(record, B));
+    assert.equal(record.reclaimers.get(B), A);
+    assert.deepEqual(encodeClusterRecord(stored, record), stored);
+    const removed = encodeClusterRecord(stored, withoutPeer(record, B));
     assert.deepEqual(removed, {
       ...annotations({ [A]: 'node-a' }, {}, { [B]: 'node-b' }),
       other: 'x',
     });
-    const back = withPeer(readRecord(removed), { peer: B, node: 'node-b' });
-    assert.deepEqual(writeRecord(removed, withTaker(back, B, A)), stored);
+    const back = withPeer(decodeClusterRecord(removed), { peer: B, node: 'node-b' });
+    assert.deepEqual(encodeClusterRecord(removed, withReclaimMarker(back, B, A)), stored);
   });
 
   it('records in the ConfigMap that the cluster uses a password', () => {
@@ -105,7 +105,7 @@ describe('the peer list in the ConfigMap', () => {
     const action = rig.read(listed);
     assert.equal(action?.kind, 'write');
     const written = action?.kind === 'write' ? action.annotations : {};
-    const record = readRecord(written);
+    const record = decodeClusterRecord(written);
     assert.ok(record.isEncrypted);
     assert.equal(record.peers.length, 2);
     rig.membership.handleRecord(
@@ -113,18 +113,24 @@ describe('the peer list in the ConfigMap', () => {
       rig.nowMs,
     );
     assert.ok(rig.isIdle, 'once');
-    assert.ok(readRecord(writeRecord(written, withoutPeer(record, B))).isEncrypted);
+    assert.ok(
+      decodeClusterRecord(encodeClusterRecord(written, withoutPeer(record, B))).isEncrypted,
+    );
   });
 
   it('removes the reclaim locks held by a peer when that peer is removed', () => {
-    const record = readRecord(annotations({ [A]: 'node-a', [B]: 'b', [C]: 'c' }, { [B]: C }));
-    assert.equal(withoutPeer(record, C).takers.size, 0);
-    assert.equal(withTaker(record, B, A).takers.get(B), A);
+    const record = decodeClusterRecord(
+      annotations({ [A]: 'node-a', [B]: 'b', [C]: 'c' }, { [B]: C }),
+    );
+    assert.equal(withoutPeer(record, C).reclaimers.size, 0);
+    assert.equal(withReclaimMarker(record, B, A).reclaimers.get(B), A);
   });
 
   it('treats a peer as gone if its node was deleted or it is a former identity of the local node', () => {
-    const record = readRecord(annotations({ [A]: 'node-a', [B]: 'node-a', [C]: 'c', [D]: 'd' }));
-    const gone = gonePeers(record, { peer: A, node: 'node-a' }, new Set(['node-a', 'd']));
+    const record = decodeClusterRecord(
+      annotations({ [A]: 'node-a', [B]: 'node-a', [C]: 'c', [D]: 'd' }),
+    );
+    const gone = reclaimablePeers(record, { peer: A, node: 'node-a' }, new Set(['node-a', 'd']));
     assert.deepEqual(
       gone.map(({ peer }) => peer),
       [B, C],
@@ -329,7 +335,7 @@ describe('address reclamation', () => {
       clone.membership.problem ?? '',
       /"node-b" has the same peer name.*disk was cloned/,
     );
-    assert.equal(clone.membership.clash, clone.membership.problem);
+    assert.equal(clone.membership.nameConflict, clone.membership.problem);
     const waitMs = (clone.membership.nextTimeout()?.atMs ?? 0) - clone.nowMs;
     assert.ok(waitMs <= 60_000, 'the other one may have gone just now');
     const renamed = new AddressReclaim(
@@ -341,7 +347,7 @@ describe('address reclamation', () => {
     const stored = { annotations: annotations({ [A]: 'node-b' }), resourceVersion: '1', uid: UID };
     renamed.handleRecord(stored, 0);
     assert.match(renamed.problem ?? '', /this node's former name, delete the node "node-b"/);
-    assert.equal(renamed.clash, null);
+    assert.equal(renamed.nameConflict, null);
     const moved = new Rig(['node-a']);
     assert.equal(moved.read(annotations({ [A]: 'node-b' }))?.kind, 'write');
     const unknown = new Rig(['node-b']);

@@ -1,34 +1,40 @@
 /** Tests detecting which of several CNI configurations a container runtime uses. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { conflist } from '../../../../api/cni-conflist.js';
-import { invalidConfig, overrulingConfig } from '../../../../kubernetes/node/cni-precedence.js';
+import { buildConflist } from '../../../../api/cni-conflist.js';
+import {
+  findInvalidCniConfig,
+  findOverridingCniConfig,
+} from '../../../../kubernetes/node/cni-precedence.js';
 
 const file = (name: string, value: object | string) => ({
   name,
   text: typeof value === 'string' ? value : JSON.stringify(value),
 });
-const WEAVE_CONFIG = file('10-weave.conflist', conflist({ hairpin: true }));
+const WEAVE_CONFIG = file('10-weave.conflist', buildConflist({ hairpin: true }));
 const FLANNEL = { name: 'cbr0', plugins: [{ type: 'flannel' }, { type: 'portmap' }] };
 
 test('the CNI configuration whose file name sorts first takes precedence', () => {
-  assert.equal(overrulingConfig([WEAVE_CONFIG]), null);
+  assert.equal(findOverridingCniConfig([WEAVE_CONFIG]), null);
   assert.equal(
-    overrulingConfig([WEAVE_CONFIG, file('10-flannel.conflist', FLANNEL)]),
+    findOverridingCniConfig([WEAVE_CONFIG, file('10-flannel.conflist', FLANNEL)]),
     '10-flannel.conflist',
   );
-  assert.equal(overrulingConfig([WEAVE_CONFIG, file('1-k8s.conflist', FLANNEL)]), '1-k8s.conflist');
   assert.equal(
-    overrulingConfig([WEAVE_CONFIG, file('05-old.conf', { type: 'bridge' })]),
+    findOverridingCniConfig([WEAVE_CONFIG, file('1-k8s.conflist', FLANNEL)]),
+    '1-k8s.conflist',
+  );
+  assert.equal(
+    findOverridingCniConfig([WEAVE_CONFIG, file('05-old.conf', { type: 'bridge' })]),
     '05-old.conf',
   );
-  assert.equal(overrulingConfig([WEAVE_CONFIG, file('87-podman.conflist', FLANNEL)]), null);
+  assert.equal(findOverridingCniConfig([WEAVE_CONFIG, file('87-podman.conflist', FLANNEL)]), null);
   const several = [
     file('10-kindnet.conflist', FLANNEL),
     file('00-calico.conflist', FLANNEL),
     WEAVE_CONFIG,
   ];
-  assert.equal(overrulingConfig(several), '00-calico.conflist');
+  assert.equal(findOverridingCniConfig(several), '00-calico.conflist');
 });
 
 test('ignores invalid CNI configurations and files with other extensions when determining precedence', () => {
@@ -38,16 +44,19 @@ test('ignores invalid CNI configurations and files with other extensions when de
     file('02.conflist', { plugins: [] }),
     file('03.json', ''),
   ];
-  assert.equal(overrulingConfig([...unused, ...broken, WEAVE_CONFIG]), null);
-  assert.equal(invalidConfig([...unused, ...broken.toReversed(), WEAVE_CONFIG]), '01.conflist');
-  assert.equal(invalidConfig([...unused, WEAVE_CONFIG, file('99.conf', '')]), null);
+  assert.equal(findOverridingCniConfig([...unused, ...broken, WEAVE_CONFIG]), null);
+  assert.equal(
+    findInvalidCniConfig([...unused, ...broken.toReversed(), WEAVE_CONFIG]),
+    '01.conflist',
+  );
+  assert.equal(findInvalidCniConfig([...unused, WEAVE_CONFIG, file('99.conf', '')]), null);
 });
 
 test('allows an earlier CNI configuration that delegates to Weave Net, such as Multus', () => {
   assert.equal(
-    overrulingConfig([file('00-multus.conf', { type: 'multus-shim' }), WEAVE_CONFIG]),
+    findOverridingCniConfig([file('00-multus.conf', { type: 'multus-shim' }), WEAVE_CONFIG]),
     null,
   );
   const chain = { plugins: [{ type: 'weave-net' }, { type: 'cilium-cni' }] };
-  assert.equal(overrulingConfig([file('05-cilium.conflist', chain), WEAVE_CONFIG]), null);
+  assert.equal(findOverridingCniConfig([file('05-cilium.conflist', chain), WEAVE_CONFIG]), null);
 });

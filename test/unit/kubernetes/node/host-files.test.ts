@@ -52,7 +52,7 @@ function fakeHost(t: TestContext, plugins = 'opt/cni/bin'): FakeHost {
       runtime,
       pluginPath: plugin,
       dbPrefix,
-      runFolder: run,
+      runDirectory: run,
       hairpin: false,
       log: silentLogger,
     }),
@@ -193,7 +193,7 @@ test('as a secondary network, installs the CNI plugin only if Multus is present'
   const { files, bin, conflist } = fakeHost(t);
   const folder = dirname(conflist);
   mkdirSync(folder, { recursive: true });
-  files.expectOtherNetwork();
+  files.assertNotPrimaryNetwork();
   assert.equal(await files.installForMultus(), null);
   assert.ok(!existsSync(bin));
   const multus = join(folder, '00-multus.conf');
@@ -204,7 +204,7 @@ test('as a secondary network, installs the CNI plugin only if Multus is present'
   assert.deepEqual(readdirSync(folder).length, 2);
   assert.ok(existsSync(join(bin, 'weave-net')) && !existsSync(join(bin, 'portmap')));
   await files.writeConflist();
-  assert.throws(() => files.expectOtherNetwork(), /is already this cluster's primary network/);
+  assert.throws(() => files.assertNotPrimaryNetwork(), /is already this cluster's primary network/);
 });
 
 test('detects CNI files that other software deletes after node setup', async (t) => {
@@ -237,7 +237,7 @@ test('suspends the CNI configuration after a reboot until the node is set up', a
   assert.equal(await files.suspendConflist(), false, 'there is none yet');
   assert.equal(await files.writeConflist(), true);
   writeFileSync(conflist, 'edited');
-  await files.noteListed({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
+  await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
   assert.equal(await files.suspendConflist(), false, 'the container has only been restarted');
   rmSync(run, { recursive: true });
   assert.equal(await files.suspendConflist(), true);
@@ -253,7 +253,7 @@ test("does not assume a reboot while the router's interfaces still exist", async
   if (!requireNetns(t)) return;
   const { files, run } = fakeHost(t);
   await files.writeConflist();
-  await files.noteListed({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
+  await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
   rmSync(run, { recursive: true });
   const netns = addNetns(t, 'h');
   netns.ip('link', 'add', 'vethwepl1', 'type', 'veth', 'peer', 'name', 'eth0');
@@ -268,7 +268,7 @@ test("does not assume a reboot while the router's interfaces still exist", async
 test('keeps the CNI configuration after a reboot if another network would otherwise take over', async (t) => {
   const { files, conflist, run } = fakeHost(t);
   await files.writeConflist();
-  await files.noteListed({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
+  await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: null });
   const podman = join(conflist, '../87-podman-bridge.conflist');
   writeFileSync(podman, '{"plugins":[{"type":"bridge"}]}');
   rmSync(run, { recursive: true });
@@ -290,7 +290,7 @@ test('does not suspend or overwrite a CNI configuration written by Weave Net 2',
 test('deletes all state except the lock file when a node moves to another cluster', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
-  await files.noteListed({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: 'uid-0' });
+  await files.saveRegistration({ peer: '7a:00:00:00:00:01', record: 'uid-1', cluster: 'uid-0' });
   for (const name of ['lock', 'ipam.json', 'state.json', '-netdata.db']) {
     writeFileSync(join(state, `weave-net${name}`), '');
   }
@@ -298,7 +298,7 @@ test('deletes all state except the lock file when a node moves to another cluste
   const deleted: (string | null)[] = [];
   const watcher = watch(state, (_, name) => deleted.push(name));
   t.after(() => watcher.close());
-  await files.forgetState();
+  await files.deleteState();
   assert.deepEqual(readdirSync(state).sort(), ['others', 'weave-netlock']);
   // cluster.json must be deleted last, so that an interrupted cleanup is detected at the next
   // start.
@@ -309,9 +309,9 @@ test('deletes all state except the lock file when a node moves to another cluste
 test('reports a Weave Net 2 database as not yet imported until v3 state exists', async (t) => {
   const { files, bin } = fakeHost(t);
   const state = join(bin, '../../../state');
-  assert.equal(files.hasUnusedOriginal(), false);
+  assert.equal(files.hasUnusedLegacyDatabase(), false);
   writeFileSync(join(state, 'weave-net-netdata.db'), '');
-  assert.equal(files.hasUnusedOriginal(), true);
+  assert.equal(files.hasUnusedLegacyDatabase(), true);
   writeFileSync(join(state, 'weave-netstate.json'), '');
-  assert.equal(files.hasUnusedOriginal(), false);
+  assert.equal(files.hasUnusedLegacyDatabase(), false);
 });

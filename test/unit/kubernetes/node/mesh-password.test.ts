@@ -7,8 +7,8 @@ import { test } from 'node:test';
 import { WeaveError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
 import {
-  findPassword,
-  keepPassword,
+  loadOrGeneratePassword,
+  maintainPasswordSecret,
   type PasswordDeps,
 } from '../../../../kubernetes/node/mesh-password.js';
 
@@ -18,7 +18,7 @@ class FakeSecret {
   /** A password that another node writes between this node's read and write. */
   rival: string | null = null;
 
-  deps(runsWithout = false): PasswordDeps {
+  deps(isClusterUnencrypted = false): PasswordDeps {
     let readVersion = -1;
     return {
       read: async () => {
@@ -32,8 +32,8 @@ class FakeSecret {
         this.#store(password);
         return true;
       },
-      runsWithout: async () => runsWithout,
-      runsWith: async () => false,
+      isClusterUnencrypted: async () => isClusterUnencrypted,
+      isEncryptedRouterRunning: async () => false,
       generate: () => 'generated',
     };
   }
@@ -46,22 +46,22 @@ class FakeSecret {
 
 test('the first node generates the password and later nodes read it from the Secret', async () => {
   const secret = new FakeSecret();
-  const first = await findPassword(secret.deps());
+  const first = await loadOrGeneratePassword(secret.deps());
   assert.deepEqual(first, { password: 'generated', source: 'generated' });
-  const second = await findPassword(secret.deps(true));
+  const second = await loadOrGeneratePassword(secret.deps(true));
   assert.deepEqual(second, { password: 'generated', source: 'stored' });
 });
 
 test('two nodes that start concurrently agree on one password', async () => {
   const secret = new FakeSecret();
   secret.rival = 'of the other node';
-  const found = await findPassword(secret.deps());
+  const found = await loadOrGeneratePassword(secret.deps());
   assert.deepEqual(found, { password: 'of the other node', source: 'stored' });
 });
 
 test('does not generate a password for a cluster that already runs unencrypted', async () => {
   const secret = new FakeSecret();
-  const found = await findPassword(secret.deps(true));
+  const found = await loadOrGeneratePassword(secret.deps(true));
   assert.deepEqual(found, { password: '', source: 'none' });
   assert.equal(secret.password, null);
 });
@@ -69,7 +69,7 @@ test('does not generate a password for a cluster that already runs unencrypted',
 test('fails instead of starting unencrypted when the password Secret is missing', async () => {
   const deps = { ...new FakeSecret().deps(), read: async () => null };
   await assert.rejects(
-    findPassword(deps),
+    loadOrGeneratePassword(deps),
     (error: unknown) => error instanceof WeaveError && error.code === 'password-secret-missing',
   );
 });
@@ -82,14 +82,16 @@ test('rejects a password Secret that contains NUL bytes or invalid UTF-8', async
     [0x61, 0xe4],
   ]) {
     secret.password = Buffer.from(bytes).toString('utf8');
-    await assert.rejects(findPassword(secret.deps()), { code: 'password-secret-invalid' });
+    await assert.rejects(loadOrGeneratePassword(secret.deps()), {
+      code: 'password-secret-invalid',
+    });
   }
 });
 
 test('a running node restores the password to an emptied Secret', async () => {
   const secret = new FakeSecret();
-  const deps = { ...secret.deps(), runsWith: async () => true };
-  await assert.rejects(findPassword(deps), { code: 'password-secret-emptied' });
+  const deps = { ...secret.deps(), isEncryptedRouterRunning: async () => true };
+  await assert.rejects(loadOrGeneratePassword(deps), { code: 'password-secret-emptied' });
   assert.equal(secret.password, null, 'a new one would cut this node off');
 
   // The Secret is initially empty because the password came from elsewhere. It is then set,
@@ -98,8 +100,8 @@ test('a running node restores the password to an emptied Secret', async () => {
   const over = new Error('over');
   const stored: number[] = [];
   let look = -1;
-  const keeping = keepPassword({
-    look: async () => looks[look] ?? null,
+  const keeping = maintainPasswordSecret({
+    readState: async () => looks[look] ?? null,
     store: async () => stored.push(look) > 0,
     nodes: () => 3,
     random: () => 0.5,
@@ -117,8 +119,8 @@ test('a running node restores the password to an emptied Secret', async () => {
 test('replaces an outdated password in the Secret with the current one', async () => {
   let stored = 0;
   const over = new Error('over');
-  const keeping = keepPassword({
-    look: async () => (stored === 0 ? 'old' : 'current'),
+  const keeping = maintainPasswordSecret({
+    readState: async () => (stored === 0 ? 'old' : 'current'),
     store: async () => ++stored > 0,
     nodes: () => 1,
     random: () => 0.5,
@@ -137,8 +139,8 @@ test('a cluster of 1,000 nodes restores an emptied Secret within five minutes', 
   const sleepers: { readonly atMs: number; readonly wake: () => void }[] = [];
   for (let node = 0; node < count; node++) {
     let looks = 0;
-    void keepPassword({
-      look: async () => (isStored ? 'current' : 'empty'),
+    void maintainPasswordSecret({
+      readState: async () => (isStored ? 'current' : 'empty'),
       store: async () => {
         [isStored, restoredMs] = [true, nowMs];
         return true;

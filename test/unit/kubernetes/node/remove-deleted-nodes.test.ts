@@ -17,7 +17,7 @@ const view = (
       .filter((peer) => !former.includes(peer))
       .map((peer) => ({ peer, node: `node-${peer}` })),
     former: new Map(former.map((peer) => [peer, `node-${peer}`])),
-    takers: new Map(),
+    reclaimers: new Map(),
     isEncrypted: true,
   },
   nodes: new Set(nodes.map((peer) => `node-${peer}`)),

@@ -4,8 +4,12 @@ import { test } from 'node:test';
 import type { ReportIpam } from '../../../../api/report.js';
 import { WeaveError } from '../../../../core/errors.js';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
-import { serviceFault } from '../../../../kubernetes/node/service-range-overlap.js';
-import { missingRouters, type SetUpDeps, setUpNode } from '../../../../kubernetes/node/set-up.js';
+import { findServiceRangeOverlap } from '../../../../kubernetes/node/service-range-overlap.js';
+import {
+  explainMissingQuorum,
+  type NodeSetupDeps,
+  setUpNode,
+} from '../../../../kubernetes/node/set-up.js';
 
 const OPTIONS = { nodeName: 'node-a', exposeCidr: null };
 
@@ -20,13 +24,13 @@ class FakeNode {
     this.failures = new Map(Object.entries(failures));
   }
 
-  get deps(): SetUpDeps {
+  get deps(): NodeSetupDeps {
     const note = (text: string, fields = {}) => {
       this.logged.push(`${text} ${JSON.stringify(fields)}`);
     };
     return {
       router: {
-        notReady: async () => (this.#fails('ready') ? 'parts are starting' : null),
+        notReadyReason: async () => (this.#fails('ready') ? 'parts are starting' : null),
         expose: async () => {
           this.#step('expose');
           return ['10.32.0.1/12'];
@@ -111,7 +115,7 @@ test('detects a Service address inside the pod address range', () => {
   const fault = (service: string | undefined, network: string, own = '192.0.2.1') => {
     const ipv6Range = parseCidr('fd00:10::/48');
     const ipam = { defaultSubnet: parseCidr(network), ipv6Range, allowOverlap: false };
-    return serviceFault(service, ipam, [parseIp(own)]);
+    return findServiceRangeOverlap(service, ipam, [parseIp(own)]);
   };
   // k3s with the default range instead of the documented one.
   assert.match(fault('10.43.0.1', '10.32.0.0/12') ?? '', /10\.43\.0\.1.* 10\.32\.0\.0\/12; set /);
@@ -123,13 +127,17 @@ test('detects a Service address inside the pod address range', () => {
   for (const other of ['10.96.0.1', 'fd00::1', 'api.test', undefined]) {
     assert.equal(fault(other, '10.32.0.0/12'), null);
   }
-  assert.equal(serviceFault('10.43.0.1', null, []), null, 'the router gives no addresses');
+  assert.equal(
+    findServiceRangeOverlap('10.43.0.1', null, []),
+    null,
+    'the router gives no addresses',
+  );
 });
 
 test('reports when too few nodes are running a router to reach the IPAM quorum', () => {
   const report = (Paxos: ReportIpam['Paxos']): ReportIpam => ({ Paxos }) as ReportIpam;
   const two = report({ Elector: true, KnownNodes: 1, Quorum: 3 });
-  assert.match(missingRouters(two) ?? '', /runs on 3 nodes, .* on 1\. .*kubectl delete node/);
-  assert.equal(missingRouters(report({ Elector: true, KnownNodes: 3, Quorum: 3 })), null);
-  assert.equal(missingRouters(report(null)), null, 'they have agreed');
+  assert.match(explainMissingQuorum(two) ?? '', /runs on 3 nodes, .* on 1\. .*kubectl delete node/);
+  assert.equal(explainMissingQuorum(report({ Elector: true, KnownNodes: 3, Quorum: 3 })), null);
+  assert.equal(explainMissingQuorum(report(null)), null, 'they have agreed');
 });

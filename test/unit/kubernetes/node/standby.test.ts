@@ -11,7 +11,7 @@ function runFor(
 ): string | null {
   const standby = new Standby(wasReady, 1000);
   for (let second = 2; second <= seconds; second += 2) {
-    const reason = standby.handleAnswer(stateAt(second), 1000 + second * 1000);
+    const reason = standby.handleProbe(stateAt(second), 1000 + second * 1000);
     if (reason !== null) return `${second}: ${reason}`;
   }
   return null;
@@ -57,7 +57,7 @@ test('rolls back promptly when the new router exits, but tolerates a restart', (
 
 test('gives the new router time to respond after the whole node was suspended', () => {
   const standby = new Standby(true, 0);
-  assert.equal(standby.handleAnswer('ready', 2_000), null);
-  assert.equal(standby.handleAnswer('silent', 3_600_000), null);
-  assert.equal(standby.handleAnswer('ready', 3_602_000), null);
+  assert.equal(standby.handleProbe('ready', 2_000), null);
+  assert.equal(standby.handleProbe('silent', 3_600_000), null);
+  assert.equal(standby.handleProbe('ready', 3_602_000), null);
 });

@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { CriClient } from '../../../../kubernetes/runtime/cri-client.js';
-import { encodeMessage } from '../../../../kubernetes/runtime/protobuf.js';
+import { encodeProtobuf } from '../../../../kubernetes/runtime/protobuf.js';
 
 /**
  * Starts a fake runtime with one handler per method. A handler that returns a string produces a
@@ -49,17 +49,22 @@ async function runtime(
 }
 
 test('the CRI client lists running pods and finds their network namespaces', async (t) => {
-  const metadata = encodeMessage([1, 'web'], [2, 'uid-1'], [3, 'shop'], [4, 2]);
-  const annotation = encodeMessage([1, 'weave.works/network'], [2, 'true']);
-  const sandbox = encodeMessage([1, 'abc'], [2, metadata], [4, 1_790_000_000_000], [6, annotation]);
+  const metadata = encodeProtobuf([1, 'web'], [2, 'uid-1'], [3, 'shop'], [4, 2]);
+  const annotation = encodeProtobuf([1, 'weave.works/network'], [2, 'true']);
+  const sandbox = encodeProtobuf(
+    [1, 'abc'],
+    [2, metadata],
+    [4, 1_790_000_000_000],
+    [6, annotation],
+  );
   const info = (namespaces: object[]): Uint8Array => {
     const spec = { pid: 7, runtimeSpec: { linux: { namespaces } } };
-    return encodeMessage([2, encodeMessage([1, 'info'], [2, JSON.stringify(spec)])]);
+    return encodeProtobuf([2, encodeProtobuf([1, 'info'], [2, JSON.stringify(spec)])]);
   };
   const client = await runtime(t, {
     ListPodSandbox: (message) => {
       assert.equal(message.toString('hex'), '0a021200', 'those that are ready');
-      return encodeMessage([1, sandbox]);
+      return encodeProtobuf([1, sandbox]);
     },
     PodSandboxStatus: (message) => {
       const id = message.toString('latin1', 2, 5);
@@ -76,7 +81,7 @@ test('the CRI client lists running pods and finds their network namespaces', asy
       annotations: new Map([['weave.works/network', 'true']]),
     },
   ]);
-  assert.equal(await client.netnsOf('abc'), '/run/netns/x');
-  assert.equal(await client.netnsOf('own'), null);
-  await assert.rejects(client.netnsOf('xyz'), /no such sandbox: "gone"/);
+  assert.equal(await client.sandboxNetns('abc'), '/run/netns/x');
+  assert.equal(await client.sandboxNetns('own'), null);
+  await assert.rejects(client.sandboxNetns('xyz'), /no such sandbox: "gone"/);
 });

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import { type NriAction, NriSession } from '../../../../kubernetes/runtime/nri-session.js';
-import { encodeTtrpc, MessageType } from '../../../../kubernetes/runtime/ttrpc.js';
+import { encodeTtrpc, TtrpcMessageType } from '../../../../kubernetes/runtime/ttrpc.js';
 
 const RUNTIME = {
   registered: '000000020000000a00000000000000010200',
@@ -185,7 +185,7 @@ test('closes the NRI connection on a malformed message or a registration timeout
 
 test('splits long NRI messages into frames of at most 4,096 bytes', () => {
   const data = new Uint8Array(9000).fill(7);
-  const bytes = encodeTtrpc({ stream: 1, call: 3, type: MessageType.response, data });
+  const bytes = encodeTtrpc({ stream: 1, call: 3, type: TtrpcMessageType.response, data });
   const lengths: number[] = [];
   for (let at = 0; at < bytes.length; at += 8 + (lengths.at(-1) ?? 0)) {
     lengths.push(Buffer.from(bytes).readUInt32BE(at + 4));

@@ -4,17 +4,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { attachmentIdent, type CniReply, type CniRequest } from '../../../../api/cni.js';
+import { type CniReply, type CniRequest, cniAttachmentId } from '../../../../api/cni.js';
 import type { ConnectedPod } from '../../../../cni/pod-network.js';
 import { parseCidr } from '../../../../core/ip.js';
 import type { Sandbox } from '../../../../kubernetes/runtime/sandbox.js';
-import { checkRange } from '../../../../kubernetes/second-network/cluster-ranges.js';
+import { assertNoClusterOverlap } from '../../../../kubernetes/second-network/cluster-ranges.js';
 import {
   type PodConnections,
   PodConnector,
 } from '../../../../kubernetes/second-network/connect-pods.js';
 import { LostAttachments } from '../../../../kubernetes/second-network/lost-attachments.js';
-import { parseWish } from '../../../../kubernetes/second-network/parse-annotation.js';
+import { parseNetworkAnnotation } from '../../../../kubernetes/second-network/parse-annotation.js';
 
 const SANDBOX: Sandbox = {
   id: 's1',
@@ -37,7 +37,7 @@ class FakeCni implements PodConnections {
   lost = () => [];
   discard = async (ident: string): Promise<void> => {
     this.pods = this.pods.filter(
-      (one) => attachmentIdent(one.network, one.containerId, one.interface) !== ident,
+      (one) => cniAttachmentId(one.network, one.containerId, one.interface) !== ident,
     );
   };
   run = async (request: CniRequest): Promise<CniReply> => {
@@ -54,7 +54,7 @@ class FakeCni implements PodConnections {
 test('concurrent requests give a pod one secondary interface, with only a multicast route', async () => {
   const cni = new FakeCni();
   const connector = new PodConnector(cni);
-  const spec = parseWish('true') ?? assert.fail();
+  const spec = parseNetworkAnnotation('true') ?? assert.fail();
   const calls = [1, 2, 3].map(() => connector.connect(SANDBOX, spec, signal));
   const results = await Promise.all(calls);
   assert.deepEqual(
@@ -82,9 +82,13 @@ test("picks the next free interface name unless the pod's annotation specifies o
   const cni = new FakeCni();
   cni.names = ['lo', 'eth0', 'net1'];
   const connector = new PodConnector(cni);
-  await connector.connect(SANDBOX, parseWish('true') ?? assert.fail(), signal);
+  await connector.connect(SANDBOX, parseNetworkAnnotation('true') ?? assert.fail(), signal);
   const text = 'lan0, 198.18.0.7 02:00:00:00:00:07';
-  await connector.connect({ ...SANDBOX, id: 's2' }, parseWish(text) ?? assert.fail(), signal);
+  await connector.connect(
+    { ...SANDBOX, id: 's2' },
+    parseNetworkAnnotation(text) ?? assert.fail(),
+    signal,
+  );
   assert.deepEqual(
     cni.asked.map(({ ifName, arguments: given }) => [ifName, given]),
     [
@@ -94,25 +98,30 @@ test("picks the next free interface name unless the pod's annotation specifies o
   );
   cni.reply = { error: { code: 100, msg: 'the address 198.18.0.7 is in use', details: 'by b' } };
   await assert.rejects(
-    connector.connect({ ...SANDBOX, id: 's3' }, parseWish('198.18.0.7') ?? assert.fail(), signal),
+    connector.connect(
+      { ...SANDBOX, id: 's3' },
+      parseNetworkAnnotation('198.18.0.7') ?? assert.fail(),
+      signal,
+    ),
     /^CniError: the address 198.18.0.7 is in use: by b$/,
   );
 });
 
 test('parses the IP address and interface name from the pod annotation', () => {
   const any = { ip: null, mac: null, interfaceName: null };
-  assert.deepEqual(parseWish('true'), any);
-  assert.deepEqual(parseWish('True, net5'), { ...any, interfaceName: 'net5' });
-  assert.deepEqual(parseWish('fd00::7'), { ...any, ip: 'fd00::7' });
-  for (const text of [undefined, '', ' ', 'false']) assert.equal(parseWish(text), null);
+  assert.deepEqual(parseNetworkAnnotation('true'), any);
+  assert.deepEqual(parseNetworkAnnotation('True, net5'), { ...any, interfaceName: 'net5' });
+  assert.deepEqual(parseNetworkAnnotation('fd00::7'), { ...any, ip: 'fd00::7' });
+  for (const text of [undefined, '', ' ', 'false'])
+    assert.equal(parseNetworkAnnotation(text), null);
   for (const text of ['lo', 'a/b', '198.18.0.7/16', 'net1,net2', '300.1.1.1', 'x'.repeat(16)]) {
-    assert.throws(() => parseWish(text), /annotation-invalid|expected/, text);
+    assert.throws(() => parseNetworkAnnotation(text), /annotation-invalid|expected/, text);
   }
 });
 
 test('releases an address that has no interface one minute after its pod is gone', () => {
   const lost = new LostAttachments();
-  const [a, b] = ['a', 'b'].map((id) => attachmentIdent('weave', id, 'net1')) as [string, string];
+  const [a, b] = ['a', 'b'].map((id) => cniAttachmentId('weave', id, 'net1')) as [string, string];
   assert.deepEqual(lost.due([a, b], new Set(['b']), 0), []);
   // Address a is no longer orphaned: its pod was still starting.
   assert.deepEqual(lost.due([b], new Set(), 30_000), []);
@@ -124,14 +133,14 @@ test('releases an address that has no interface one minute after its pod is gone
 test("rejects a range that overlaps the cluster's node, pod or Service addresses", () => {
   const range = parseCidr('198.18.0.0/16');
   const free = { nodes: ['192.0.2.1', 'fd00::1'], pods: ['10.42.0.0/24'], services: ['10.96.0.1'] };
-  checkRange(range, free);
+  assertNoClusterOverlap(range, free);
   for (const taken of [
     { nodes: ['198.18.3.4'] },
     { pods: ['198.16.0.0/12'] },
     { services: ['198.18.0.1'] },
   ]) {
     assert.throws(
-      () => checkRange(range, { ...free, ...taken }),
+      () => assertNoClusterOverlap(range, { ...free, ...taken }),
       /cannot use IPALLOC_RANGE 198\.18\.0\.0\/16/,
     );
   }

@@ -6,7 +6,10 @@ import { test } from 'node:test';
 import type { PodNames as Names } from '../../../../kubernetes/second-network/pod-names.js';
 import { PodNames } from '../../../../kubernetes/second-network/pod-names.js';
 import type { ConnectedNodePod } from '../../../../kubernetes/second-network/pod-tasks.js';
-import { NamedServices, slicesOf } from '../../../../kubernetes/second-network/service-slices.js';
+import {
+  AnnotatedServices,
+  buildEndpointSlices,
+} from '../../../../kubernetes/second-network/service-slices.js';
 
 const NODE = { name: 'node-1', uid: 'n1' };
 
@@ -22,7 +25,7 @@ function connected(
     runtimeUid: name,
     annotation: 'true',
     hostNetwork: false,
-    isEnding: false,
+    isTerminating: false,
     hasStarted: true,
     isReady: true,
     condition: null,
@@ -32,8 +35,10 @@ function connected(
   return { pod, interfaces: [{ interface: 'net1', mac: '02:00:00:00:00:01', ips }] };
 }
 
-function services(...objects: readonly (readonly [string, string | undefined])[]): NamedServices {
-  const found = new NamedServices(
+function services(
+  ...objects: readonly (readonly [string, string | undefined])[]
+): AnnotatedServices {
+  const found = new AnnotatedServices(
     () => {},
     () => {},
   );
@@ -59,10 +64,12 @@ test("builds EndpointSlices with the secondary addresses of an annotated Service
     ['none', 'app=z'],
     ['other', undefined],
   );
-  const slices = slicesOf(all, pods, NODE).map(({ metadata, addressType, endpoints }) => [
-    `${metadata.labels['kubernetes.io/service-name']} ${addressType}`,
-    endpoints.map((one) => [...one.addresses, one.hostname, one.conditions.ready].join(' ')),
-  ]);
+  const slices = buildEndpointSlices(all, pods, NODE).map(
+    ({ metadata, addressType, endpoints }) => [
+      `${metadata.labels['kubernetes.io/service-name']} ${addressType}`,
+      endpoints.map((one) => [...one.addresses, one.hostname, one.conditions.ready].join(' ')),
+    ],
+  );
   const both = ['198.18.0.1 a1 true', '198.18.0.2 a2 false'];
   assert.deepEqual(slices, [
     ['all IPv4', [...both, '198.18.0.3  true']],

@@ -6,10 +6,13 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
   connectedCondition,
-  refusedCondition,
+  notConnectedCondition,
 } from '../../../../kubernetes/client/second-network-annotation.js';
 import type { NodePod } from '../../../../kubernetes/second-network/node-pods.js';
-import { type FiledInterface, PodReview } from '../../../../kubernetes/second-network/pod-tasks.js';
+import {
+  type OwnedPodInterface,
+  PodReconciler,
+} from '../../../../kubernetes/second-network/pod-tasks.js';
 
 const pod = (name: string, change: Partial<NodePod> = {}): NodePod => ({
   namespace: 'x',
@@ -18,7 +21,7 @@ const pod = (name: string, change: Partial<NodePod> = {}): NodePod => ({
   runtimeUid: name,
   annotation: 'true',
   hostNetwork: false,
-  isEnding: false,
+  isTerminating: false,
   hasStarted: false,
   isReady: true,
   condition: null,
@@ -26,7 +29,7 @@ const pod = (name: string, change: Partial<NodePod> = {}): NodePod => ({
   ...change,
 });
 
-const podInterface = (owner: string, ip = '198.18.0.1'): FiledInterface => ({
+const podInterface = (owner: string, ip = '198.18.0.1'): OwnedPodInterface => ({
   pod: owner,
   interface: 'net1',
   mac: '02:00:00:00:00:01',
@@ -35,12 +38,12 @@ const podInterface = (owner: string, ip = '198.18.0.1'): FiledInterface => ({
 
 /** Returns the pending tasks, formatted as `connect NAME` or `tell NAME STATUS MESSAGE`. */
 function due(
-  review: PodReview,
+  review: PodReconciler,
   pods: readonly NodePod[],
-  interfaces: readonly FiledInterface[] = [],
+  interfaces: readonly OwnedPodInterface[] = [],
   nowMs = 0,
 ): string[] {
-  const { connect, tell } = review.due(pods, interfaces, nowMs);
+  const { connect, statusUpdates: tell } = review.due(pods, interfaces, nowMs);
   return [
     ...connect.map((one) => `connect ${one.pod.name}`),
     ...tell.map(({ pod: { name }, condition: { status, message } }) => {
@@ -53,20 +56,20 @@ function due(
 test('connects annotated pods that do not have a secondary interface yet', () => {
   const pods = [
     ...[pod('asks'), pod('never', { annotation: undefined }), pod('no', { annotation: 'false' })],
-    ...[pod('ended', { isEnding: true }), pod('has'), pod('named')],
+    ...[pod('ended', { isTerminating: true }), pod('has'), pod('named')],
   ];
   assert.deepEqual(
-    due(new PodReview(), pods, [podInterface('has'), podInterface('x/named', '198.18.0.2')]),
+    due(new PodReconciler(), pods, [podInterface('has'), podInterface('x/named', '198.18.0.2')]),
     [...['connect asks', 'tell has True 198.18.0.1', 'tell named True 198.18.0.2']],
   );
 });
 
 test("writes a pod's status once, including for pods connected by Multus", () => {
-  const review = new PodReview();
+  const review = new PodReconciler();
   const one = pod('a', { annotation: undefined });
   assert.deepEqual(due(review, [one], [podInterface('a')]), ['tell a True 198.18.0.1']);
   const condition = connectedCondition([podInterface('a')]);
-  review.handleTold('a', condition, 0);
+  review.handleStatusWritten('a', condition, 0);
   assert.deepEqual(due(review, [one], [podInterface('a')], 1000), []);
   // After 10 seconds without seeing the update in the watch, the status is written again.
   assert.deepEqual(due(review, [one], [podInterface('a')], 10_000), ['tell a True 198.18.0.1']);
@@ -76,11 +79,11 @@ test("writes a pod's status once, including for pods connected by Multus", () =>
 });
 
 test("records a connection failure in the pod's status and retries with backoff", () => {
-  const review = new PodReview();
+  const review = new PodReconciler();
   assert.deepEqual(due(review, [pod('a')]), ['connect a']);
   assert.ok(review.handleFailure('a', 'no free address', 0));
   assert.deepEqual(due(review, [pod('a')], [], 999), ['tell a False no free address']);
-  const condition = refusedCondition('no free address');
+  const condition = notConnectedCondition('no free address');
   assert.deepEqual(due(review, [pod('a', { condition })], [], 1000), ['connect a']);
   assert.ok(!review.handleFailure('a', 'no free address', 1000), 'known already');
   assert.deepEqual(due(review, [pod('a', { condition })], [], 2999), []);
@@ -91,12 +94,14 @@ test("records a connection failure in the pod's status and retries with backoff"
 });
 
 test("reports an invalid annotation or host networking in the pod's status", () => {
-  const [first = ''] = due(new PodReview(), [pod('a', { annotation: '198.18.0.7, 198.18.0.8' })]);
+  const [first = ''] = due(new PodReconciler(), [
+    pod('a', { annotation: '198.18.0.7, 198.18.0.8' }),
+  ]);
   assert.match(
     first,
     /tell a False expected "true", or an IP address.*got "198.18.0.7, 198.18.0.8"/,
   );
-  assert.deepEqual(due(new PodReview(), [pod('a', { hostNetwork: true })]), [
+  assert.deepEqual(due(new PodReconciler(), [pod('a', { hostNetwork: true })]), [
     'tell a False a pod on the host network cannot have its own interface',
   ]);
 });
@@ -104,10 +109,10 @@ test("reports an invalid annotation or host networking in the pod's status", () 
 test("sets the pod's condition to False when its secondary interface is gone", () => {
   const condition = connectedCondition([podInterface('a')]);
   const former = pod('a', { annotation: undefined, condition });
-  assert.deepEqual(due(new PodReview(), [former]), [
+  assert.deepEqual(due(new PodReconciler(), [former]), [
     "tell a False the pod's interface on the second network is gone",
   ]);
   // Without per-port rules, the owner of an interface is unknown, so the status is left
   // unchanged.
-  assert.deepEqual(due(new PodReview(), [former], [podInterface('')]), []);
+  assert.deepEqual(due(new PodReconciler(), [former], [podInterface('')]), []);
 });

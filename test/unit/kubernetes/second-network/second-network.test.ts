@@ -12,7 +12,7 @@ import type { ConnectedPod } from '../../../../cni/pod-network.js';
 import { systemClock } from '../../../../core/clock.js';
 import { Scheduler } from '../../../../core/io/scheduler.js';
 import { silentLogger } from '../../../../core/log.js';
-import { ApiClient } from '../../../../kubernetes/client/client.js';
+import { KubernetesClient } from '../../../../kubernetes/client/client.js';
 import type { PodConnections } from '../../../../kubernetes/second-network/connect-pods.js';
 import { SecondNetwork } from '../../../../kubernetes/second-network/second-network.js';
 import { newHealth } from '../../../support/env.js';
@@ -59,7 +59,7 @@ async function start(t: TestContext, names: readonly string[]) {
   const network = new SecondNetwork(
     { nodeName: NODE, procPath: folder },
     {
-      client: new ApiClient({ KUBE_API: api.url }),
+      client: new KubernetesClient({ KUBE_API: api.url }),
       env: { clock: systemClock, log: silentLogger, health },
     },
   );

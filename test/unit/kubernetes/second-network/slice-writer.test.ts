@@ -1,7 +1,10 @@
 /** Tests writing a node's EndpointSlices when one namespace rejects the write. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type ApiCall, ApiFailure } from '../../../../kubernetes/client/client.js';
+import {
+  KubernetesApiError,
+  type KubernetesApiRequest,
+} from '../../../../kubernetes/client/client.js';
 import type { ServiceSlice } from '../../../../kubernetes/second-network/service-slices.js';
 import { SliceWriter } from '../../../../kubernetes/second-network/slice-writer.js';
 
@@ -10,9 +13,9 @@ const NAMESPACES_PATH = '/apis/discovery.k8s.io/v1/namespaces';
 test('a rejected EndpointSlice in one namespace does not block other namespaces', async () => {
   const calls: string[] = [];
   const client = {
-    json: async ({ method, path }: ApiCall): Promise<unknown> => {
+    json: async ({ method, path }: KubernetesApiRequest): Promise<unknown> => {
       calls.push(`${method} ${path.replace(NAMESPACES_PATH, '')}`);
-      if (path.includes('/full/')) throw new ApiFailure(403, 'exceeded quota');
+      if (path.includes('/full/')) throw new KubernetesApiError(403, 'exceeded quota');
       return { items: [{ metadata: { namespace: 'old', name: 's' } }] };
     },
   };

@@ -5,15 +5,19 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { ByteWriter, utf8 } from '../../../../core/bytes.js';
-import { digestOf } from '../../../../core/crypto/digest.js';
+import { digest64 } from '../../../../core/crypto/digest.js';
 import { DecodeError } from '../../../../core/errors.js';
 import {
-  answerDigests,
-  compareState,
-  type DigestAnswer,
+  createCompareMessage,
+  type DigestResponse,
   MAX_DIGESTS_BYTES,
+  respondToDigests,
 } from '../../../../mesh/gossip/digests.js';
-import type { AnyChannel, GossipChannel, GossipData } from '../../../../mesh/gossip-channel.js';
+import type {
+  GossipChannel,
+  GossipData,
+  PartialGossipChannel,
+} from '../../../../mesh/gossip-channel.js';
 import { forSeeds, SeededRandom } from '../../../sim/world/seeded-random.js';
 
 /**
@@ -25,7 +29,7 @@ class Versions implements GossipChannel {
   /** Number of entries received. */
   received = 0;
   readonly parts = {
-    digests: () => new Map([...this.known].map(([key, version]) => [key, digestOf(`${version}`)])),
+    digests: () => new Map([...this.known].map(([key, version]) => [key, digest64(`${version}`)])),
     stateOf: (keys: ReadonlySet<number>) => this.#encodeEntries([...keys]),
   };
 
@@ -53,14 +57,16 @@ class Versions implements GossipChannel {
   }
 }
 
-const answerOne = (payload: Uint8Array, channels: ReadonlyMap<string, AnyChannel>): DigestAnswer =>
-  answerDigests(payload, channels)[0] as DigestAnswer;
+const answerOne = (
+  payload: Uint8Array,
+  channels: ReadonlyMap<string, PartialGossipChannel>,
+): DigestResponse => respondToDigests(payload, channels)[0] as DigestResponse;
 
 /** Runs a full digest exchange and returns the total size of the digest messages in bytes. */
 function compare(first: Versions, second: Versions): number {
   let bytes = 0;
   let [from, to] = [first, second];
-  let message: GossipData | null = compareState(from);
+  let message: GossipData | null = createCompareMessage(from);
   for (let step = 0; message !== null; step++) {
     assert.ok(step < 5, 'the exchange ends');
     const [payload] = [...message.encode()] as [Uint8Array];
@@ -98,12 +104,14 @@ test('the initial digests of all channels are merged into one message', () => {
   const [a, b] = [new Versions(), new Versions()];
   a.known.set(1, 1);
   const other = { ...b, name: 'other', parts: a.parts };
-  const first = compareState(a).merge(compareState({ name: 'other', parts: a.parts }));
+  const first = createCompareMessage(a).merge(
+    createCompareMessage({ name: 'other', parts: a.parts }),
+  );
   const payloads = [...first.encode()];
   assert.equal(payloads.length, 1);
-  const answers = answerDigests(
+  const answers = respondToDigests(
     payloads[0] as Uint8Array,
-    new Map<string, AnyChannel>([
+    new Map<string, PartialGossipChannel>([
       [b.name, b],
       ['other', other],
     ]),
@@ -117,7 +125,7 @@ test('the initial digests of all channels are merged into one message', () => {
 test('a peer that only relays a channel requests its full state', () => {
   const channel = new Versions();
   channel.known.set(1, 1);
-  const [request] = [...compareState(channel).encode()] as [Uint8Array];
+  const [request] = [...createCompareMessage(channel).encode()] as [Uint8Array];
   const { reply } = answerOne(request, new Map());
   const [stateRequest] = [...(reply?.encode() ?? [])] as [Uint8Array];
   const answer = answerOne(stateRequest, new Map([[channel.name, channel]]));
@@ -128,7 +136,7 @@ test('a corrupt digest message either gets a response or throws a DecodeError', 
   const random = new SeededRandom(9200);
   const channel = new Versions();
   for (let key = 0; key < 100; key++) channel.known.set(key, 1);
-  const [valid] = [...compareState(channel).encode()] as [Uint8Array];
+  const [valid] = [...createCompareMessage(channel).encode()] as [Uint8Array];
   for (let i = 0; i < 2000; i++) {
     const bytes = random.chance(0.5) ? random.bytes(random.below(60)) : valid.slice();
     if (bytes.length > 0) bytes[random.below(bytes.length)] = random.below(256);
@@ -159,5 +167,5 @@ test('the digest request stays bounded when a neighbour advertises a huge number
   }
   const [request] = [...(waiting?.encode() ?? [])] as [Uint8Array];
   assert.ok(request.length < MAX_DIGESTS_BYTES, `${request.length} bytes`);
-  assert.throws(() => answerDigests(claim(0, 100_000), channels), DecodeError);
+  assert.throws(() => respondToDigests(claim(0, 100_000), channels), DecodeError);
 });

@@ -6,14 +6,14 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fromUtf8, utf8 } from '../../../../core/bytes.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { GossipSlots, MAX_UNICASTS } from '../../../../mesh/gossip/gossip-slots.js';
+import { GossipSendQueue, MAX_QUEUED_UNICASTS } from '../../../../mesh/gossip/gossip-slots.js';
 import { SurrogateChannel, SurrogateData } from '../../../../mesh/gossip/surrogate-channel.js';
-import { Words } from '../../../sim/world/sim-channel.js';
+import { WordSetGossip } from '../../../sim/world/sim-channel.js';
 
 const name = (value: number): PeerName => value as PeerName;
-const newSlots = (): GossipSlots => new GossipSlots({ localPeer: name(1) });
+const newSlots = (): GossipSendQueue => new GossipSendQueue({ localPeer: name(1) });
 
-function drain(slots: GossipSlots): string[] {
+function drain(slots: GossipSendQueue): string[] {
   const messages: string[] = [];
   for (let next = slots.next(); next !== null; next = slots.next()) {
     messages.push(`${next.kind} ${next.channel} ${next.source}: ${fromUtf8(next.payload)}`);
@@ -23,11 +23,11 @@ function drain(slots: GossipSlots): string[] {
 
 test('pending updates are merged per channel, and pending broadcasts per source', () => {
   const slots = newSlots();
-  slots.offerGossip('a', new Words(['one']));
-  slots.offerBroadcast('a', name(5), new Words(['b1']));
-  slots.offerGossip('a', new Words(['two']));
-  slots.offerBroadcast('a', name(6), new Words(['c1']));
-  slots.offerBroadcast('a', name(5), new Words(['b2']));
+  slots.offerGossip('a', new WordSetGossip(['one']));
+  slots.offerBroadcast('a', name(5), new WordSetGossip(['b1']));
+  slots.offerGossip('a', new WordSetGossip(['two']));
+  slots.offerBroadcast('a', name(6), new WordSetGossip(['c1']));
+  slots.offerBroadcast('a', name(5), new WordSetGossip(['b2']));
   assert.deepEqual(drain(slots), [
     'gossip a 1: one two',
     'broadcast a 5: b1 b2',
@@ -38,9 +38,9 @@ test('pending updates are merged per channel, and pending broadcasts per source'
 
 test('the send queue serves gossip channels round-robin', () => {
   const slots = newSlots();
-  slots.offerBroadcast('busy', name(5), new Words(['1']));
-  slots.offerBroadcast('busy', name(6), new Words(['2']));
-  slots.offerGossip('calm', new Words(['3']));
+  slots.offerBroadcast('busy', name(5), new WordSetGossip(['1']));
+  slots.offerBroadcast('busy', name(6), new WordSetGossip(['2']));
+  slots.offerGossip('calm', new WordSetGossip(['3']));
   assert.deepEqual(drain(slots), [
     'broadcast busy 5: 1',
     'gossip calm 1: 3',
@@ -61,8 +61,8 @@ test('gossip data that encodes to zero or several payloads yields one message pe
 
 test('queued unicasts keep their order, do not starve other gossip and are rejected above the limit', () => {
   const slots = newSlots();
-  slots.offerGossip('a', new Words(['news']));
-  for (let i = 0; i < MAX_UNICASTS; i++) {
+  slots.offerGossip('a', new WordSetGossip(['news']));
+  for (let i = 0; i < MAX_QUEUED_UNICASTS; i++) {
     assert.equal(slots.offerUnicast('a', name(2), name(3), utf8(`${i}`)), true);
   }
   assert.equal(slots.offerUnicast('a', name(2), name(3), utf8('x')), false);
@@ -72,7 +72,7 @@ test('queued unicasts keep their order, do not starve other gossip and are rejec
   const unicasts = messages.filter((message) => message.startsWith('unicast'));
   assert.deepEqual(
     unicasts,
-    [...Array(MAX_UNICASTS).keys()].map((i) => `unicast a 2: ${i}`),
+    [...Array(MAX_QUEUED_UNICASTS).keys()].map((i) => `unicast a 2: ${i}`),
   );
   assert.equal(slots.offerUnicast('a', name(2), name(3), utf8('x')), true, 'room again');
 });

@@ -8,8 +8,8 @@ import { UNKNOWN_PEER } from '../../../../core/peer-name.js';
 import {
   MAX_PENDING_BYTES,
   MAX_PENDING_PAYLOADS,
-  MAX_REMEMBERED,
-  SURROGATE_MEMORY_MS,
+  MAX_SEEN_PAYLOAD_HASHES,
+  SURROGATE_DEDUP_WINDOW_MS,
   SurrogateChannel,
   SurrogateData,
 } from '../../../../mesh/gossip/surrogate-channel.js';
@@ -21,11 +21,11 @@ test('a surrogate channel relays a duplicate payload at most once in 30 s', () =
   assert.deepEqual(gossip('a', 0), [toHex(utf8('a'))]);
   assert.equal(gossip('a', 10), null);
   assert.deepEqual(gossip('b', 20), [toHex(utf8('b'))]);
-  assert.equal(gossip('a', SURROGATE_MEMORY_MS), null);
+  assert.equal(gossip('a', SURROGATE_DEDUP_WINDOW_MS), null);
   // Expired hashes are pruned only when a new payload arrives.
-  assert.notEqual(gossip('c', SURROGATE_MEMORY_MS + 5), null);
-  assert.notEqual(gossip('a', SURROGATE_MEMORY_MS + 6), null);
-  assert.equal(gossip('b', SURROGATE_MEMORY_MS + 7), null);
+  assert.notEqual(gossip('c', SURROGATE_DEDUP_WINDOW_MS + 5), null);
+  assert.notEqual(gossip('a', SURROGATE_DEDUP_WINDOW_MS + 6), null);
+  assert.equal(gossip('b', SURROGATE_DEDUP_WINDOW_MS + 7), null);
 });
 
 test('a surrogate channel relays broadcasts without deduplication', () => {
@@ -36,8 +36,9 @@ test('a surrogate channel relays broadcasts without deduplication', () => {
 
 test('a surrogate channel keeps a bounded number of payload hashes', () => {
   const channel = new SurrogateChannel('x');
-  for (let i = 0; i < MAX_REMEMBERED + 100; i++) channel.onGossip(utf8(`${i}`), UNKNOWN_PEER, i);
-  assert.equal(channel.rememberedCount, MAX_REMEMBERED);
+  for (let i = 0; i < MAX_SEEN_PAYLOAD_HASHES + 100; i++)
+    channel.onGossip(utf8(`${i}`), UNKNOWN_PEER, i);
+  assert.equal(channel.rememberedCount, MAX_SEEN_PAYLOAD_HASHES);
 });
 
 test('merging surrogate data appends payloads up to a limit without mutating the inputs', () => {

@@ -15,7 +15,7 @@ import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { orderAddresses, resolveTarget } from '../../../../mesh/io/resolve-target.js';
 import { MeshRunner } from '../../../../mesh/io/runner.js';
-import { MAX_SEGMENT_BYTES, Tcp, type TcpHandlers } from '../../../../mesh/io/tcp.js';
+import { MAX_SEGMENT_BYTES, type TcpHandlers, TcpTransport } from '../../../../mesh/io/tcp.js';
 import { TcpSession } from '../../../../mesh/io/tcp-session.js';
 import type { Mesh } from '../../../../mesh/mesh.js';
 import type { Overlay, OverlayEvent } from '../../../../mesh/overlay.js';
@@ -23,10 +23,10 @@ import type { DialAction } from '../../../../mesh/peer/dial.js';
 import { getIntOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../sys/socket.js';
 import { type NewMeshOptions, newMesh } from '../../../sim/world/new-mesh.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
-import { SimChannel, Words } from '../../../sim/world/sim-channel.js';
-import { patient } from '../../../support/wait.js';
+import { SimChannel, WordSetGossip } from '../../../sim/world/sim-channel.js';
+import { generousTimeoutMs } from '../../../support/wait.js';
 
-const DEADLINE_MS = patient(10_000);
+const DEADLINE_MS = generousTimeoutMs(10_000);
 
 /** Checks the condition on every event loop iteration until it is true or the deadline passes. */
 async function until(condition: () => boolean, what: string): Promise<void> {
@@ -75,7 +75,10 @@ async function router(t: TestContext, options: Partial<NewMeshOptions> & { port:
     { random: new SeededRandom(hosts), overlays: [new EagerOverlay()] },
   );
   const sender = mesh.registerChannel(words);
-  const tcp = new Tcp({ addresses: [parseIp(host)], port: options.port }, { log: silentLogger });
+  const tcp = new TcpTransport(
+    { addresses: [parseIp(host)], port: options.port },
+    { log: silentLogger },
+  );
   const targets: string[][] = [];
   const runner = new MeshRunner({
     mesh,
@@ -106,7 +109,7 @@ const noopHandlers: TcpHandlers = {
 
 /** Returns a TCP port that was free on 127.0.0.1 a moment ago. */
 async function freePort(): Promise<number> {
-  const tcp = new Tcp({ addresses: [LOCAL], port: 0 }, { log: silentLogger });
+  const tcp = new TcpTransport({ addresses: [LOCAL], port: 0 }, { log: silentLogger });
   await tcp.listen(noopHandlers);
   const { port } = tcp;
   await tcp.shutDown();
@@ -114,7 +117,7 @@ async function freePort(): Promise<number> {
 }
 
 test('control connections limit their TCP MSS so that they survive PMTU black holes', async (t) => {
-  const tcp = new Tcp({ addresses: [LOCAL], port: 0 }, { log: silentLogger });
+  const tcp = new TcpTransport({ addresses: [LOCAL], port: 0 }, { log: silentLogger });
   await tcp.listen(noopHandlers);
   t.after(() => tcp.shutDown());
   const socket = connect({ host: '127.0.0.1', port: tcp.port });
@@ -138,7 +141,7 @@ test('three routers discover each other, deliver a large broadcast and notice wh
   await until(() => [a, b, c].every((r) => r.established() === 2), 'full mesh');
   // The message is large enough to span many reads and to fill the socket buffer.
   const large = 'x'.repeat(3_000_000);
-  a.sender.broadcast(new Words([large]));
+  a.sender.broadcast(new WordSetGossip([large]));
   await until(() => b.words.words.has(large) && c.words.words.has(large), 'a large message');
   await a.runner.stop();
   await until(() => b.established() === 1 && c.established() === 1, 'the others notice');
@@ -162,15 +165,15 @@ test('after a process stall, pending socket data is read before timeouts fire', 
       events.push('timeout');
     },
   } as unknown as Mesh;
-  const modules = {
+  const deps = {
     clock: systemClock,
     log: silentLogger,
     onNameLost: () => {},
     onMembersChanged: () => {},
     onTargetsChanged: () => {},
   };
-  const tcp = new Tcp({ addresses: [LOCAL], port: 0 }, modules);
-  const runner = new MeshRunner({ mesh, tcp, ...modules });
+  const tcp = new TcpTransport({ addresses: [LOCAL], port: 0 }, deps);
+  const runner = new MeshRunner({ mesh, tcp, ...deps });
   await runner.start();
   t.after(() => runner.stop());
   const peer = connect(tcp.port, '127.0.0.1');
@@ -201,7 +204,7 @@ test('an internal error closes only the connection whose message triggered it', 
   first.words.onGossip = () => {
     throw new TypeError('a fault');
   };
-  second.sender.neighbours(new Words(['x']));
+  second.sender.neighbours(new WordSetGossip(['x']));
   const faults = (): number => first.runner.status().counters['internal-errors'] ?? 0;
   await until(() => faults() > 0, 'a fault');
   first.words.onGossip = take;
@@ -221,7 +224,7 @@ test('a refused connection, a wrong password and a busy port produce the Weave N
   for (const side of [a, b]) {
     await until(() => /Unable to decrypt TCP msg/.test(side.lastError()), 'the reason');
   }
-  const second = new Tcp({ addresses: [parseIp(a.host)], port }, { log: silentLogger });
+  const second = new TcpTransport({ addresses: [parseIp(a.host)], port }, { log: silentLogger });
   await assert.rejects(
     second.listen(noopHandlers),
     /listen tcp .* address already in use \(is another Weave router running/,
@@ -258,7 +261,7 @@ const UNRESPONSIVE_LISTENER = `
 
 test('dialling an invalid or unresponsive address reports the cause of the failure', async (t) => {
   const options = { addresses: [LOCAL], port: 0, connectTimeoutMs: 200 };
-  const tcp = new Tcp(options, { log: silentLogger });
+  const tcp = new TcpTransport(options, { log: silentLogger });
   const failures: string[] = [];
   await tcp.listen({
     ...noopHandlers,
@@ -289,7 +292,7 @@ test('a peer that stops reading is disconnected after a timeout or when the writ
     [60, 'write-queue-full'],
   ] as const) {
     const options = { addresses: [], port: 0, stallMs: 100 };
-    const tcp = new Tcp(options, { log: silentLogger });
+    const tcp = new TcpTransport(options, { log: silentLogger });
     const errors: string[] = [];
     let blocked = false;
     await tcp.listen({
@@ -331,7 +334,10 @@ test('slow message processing yields to the event loop between chunks', async (t
 });
 
 test('a connection whose local address no longer matches the route is reported as rerouted once', async (t) => {
-  const tcp = new Tcp({ addresses: [parseIp('127.0.0.9')], port: 0 }, { log: silentLogger });
+  const tcp = new TcpTransport(
+    { addresses: [parseIp('127.0.0.9')], port: 0 },
+    { log: silentLogger },
+  );
   let accepted = 0;
   await tcp.listen({ ...noopHandlers, onAccepted: () => accepted++ });
   t.after(() => tcp.shutDown());

@@ -151,7 +151,7 @@ test('rejects a membership message that contains too many signed votes', () => {
 test('state for hosts that joined by token and were later removed does not accumulate', () => {
   const members = membersOf(1);
   for (let i = 2; i < 10; i++) {
-    members.letIn(nameOf(i), hostKeyOf(nameOf(i)).publicKey);
+    members.admit(nameOf(i), hostKeyOf(nameOf(i)).publicKey);
     members.remove([nameOf(i)]);
   }
   assert.equal(members.state().ownGuests.length, 1);
@@ -159,9 +159,9 @@ test('state for hosts that joined by token and were later removed does not accum
 
 test('membership state survives a restart but is discarded when the password changes', () => {
   const members = membersOf(1);
-  members.letIn(nameOf(2), hostKeyOf(nameOf(2)).publicKey);
+  members.admit(nameOf(2), hostKeyOf(nameOf(2)).publicKey);
   members.remove([]);
-  members.letIn(nameOf(3), hostKeyOf(nameOf(3)).publicKey);
+  members.admit(nameOf(3), hostKeyOf(nameOf(3)).publicKey);
   const state = JSON.parse(JSON.stringify(members.state()));
   const again = membersOf(1, state);
   assert.deepEqual(again.digest(), members.digest());
@@ -203,7 +203,7 @@ test('a 1,500-member list reaches every host and causes no traffic while idle', 
     world.deliver(Number.POSITIVE_INFINITY);
   }
   assert.deepEqual(world.traffic, before, 'idle');
-  b.members.letIn(nameOf(2000), new HostKey(SECRET).publicKey);
+  b.members.admit(nameOf(2000), new HostKey(SECRET).publicKey);
   world.settle();
   assert.equal(a.members.list().length, 1504);
   const bytes = world.traffic.bytes - before.bytes;

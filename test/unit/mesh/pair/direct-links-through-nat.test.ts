@@ -8,10 +8,10 @@ import { parseEndpoint, parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { OverlayPeering } from '../../../../mesh/overlay.js';
 import {
-  type Candidate,
-  changesPorts,
-  ownCandidates,
-  usable,
+  isSymmetricNat,
+  localCandidates,
+  type NatCandidate,
+  usableCandidates,
 } from '../../../../mesh/pair/candidates.js';
 import { DirectLinks } from '../../../../mesh/pair/direct-links-through-nat.js';
 
@@ -20,10 +20,10 @@ const B = 2 as PeerName;
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;
 
-const candidate = (text: string, isSeen = true): Candidate => {
+const candidate = (text: string, isSeen = true): NatCandidate => {
   const endpoint = parseEndpoint(text);
   assert.ok(endpoint);
-  return { ...endpoint, isSeen };
+  return { ...endpoint, isObserved: isSeen };
 };
 const LOCAL_CANDIDATES = [candidate('198.51.100.1:6783')];
 const REMOTE_CANDIDATES = [candidate('203.0.113.9:6783'), candidate('203.0.113.9:40001')];
@@ -35,7 +35,7 @@ class Host {
   readonly links: DirectLinks;
   readonly log: string[] = [];
   peering: OverlayPeering | null = null;
-  candidates: readonly Candidate[] = [];
+  candidates: readonly NatCandidate[] = [];
   changes = 0;
   nowMs = 0;
 
@@ -138,7 +138,7 @@ test('both hosts start hole punching simultaneously with the same key', () => {
   assert.deepEqual(a.peering?.sessionKey, b.peering?.sessionKey);
   assert.equal(a.peering?.connectionUid, b.peering?.connectionUid);
   assert.deepEqual([a.peering?.outbound, b.peering?.outbound], [true, false]);
-  assert.deepEqual(a.peering?.others, [REMOTE_CANDIDATES[1]]);
+  assert.deepEqual(a.peering?.alternativeEndpoints, [REMOTE_CANDIDATES[1]]);
   assert.equal(a.links.open.size, 0);
   a.overlay({ type: 'established' });
   assert.deepEqual([...a.links.open], [B]);
@@ -207,7 +207,7 @@ test('when a direct link goes silent, traffic is relayed and hole punching resta
 });
 
 test("rate-limits hole punching when a peer advertises a third party's address", () => {
-  const attempts = (theirs: Candidate[]): number => {
+  const attempts = (theirs: NatCandidate[]): number => {
     const fixture = new Fixture();
     const { a } = fixture;
     for (let epoch = 1; epoch <= 20; epoch++) {
@@ -228,7 +228,7 @@ test('failed hole punching attempts back off until an address changes', () => {
   const fixture = new Fixture();
   const { a } = fixture;
   let epoch = 0;
-  const attempts = (untilMs: number, from: readonly Candidate[] = LOCAL_CANDIDATES): number => {
+  const attempts = (untilMs: number, from: readonly NatCandidate[] = LOCAL_CANDIDATES): number => {
     let count = 0;
     for (let ms = a.nowMs; ms < untilMs; ms += 10 * SECOND) {
       // Active traffic triggers a key exchange every three minutes.
@@ -307,8 +307,8 @@ test('ignores loopback, multicast, link-local and overlay candidates, and limits
   ].map((text) => candidate(text));
   const own = [candidate('192.168.1.5:6783', false), candidate('172.17.0.1:6783', false)];
   const isOwn = (ip: string): boolean => ip.startsWith('10.32.');
-  const addresses = (ours: readonly Candidate[]): string[] =>
-    usable([...theirs, ...own], ours, isOwn).map(({ ip, port }) => `${ip} ${port}`);
+  const addresses = (ours: readonly NatCandidate[]): string[] =>
+    usableCandidates([...theirs, ...own], ours, isOwn).map(({ ip, port }) => `${ip} ${port}`);
   assert.deepEqual(addresses(LOCAL_CANDIDATES), ['203.0.113.9 1', '203.0.113.9 2']);
   // Private candidates are usable when both hosts are behind the same public address.
   assert.ok(addresses([candidate('203.0.113.9:7')]).includes('192.168.1.5 6783'));
@@ -318,15 +318,15 @@ test('local candidates include both observed public addresses and interface addr
   const port = 6783;
   const local = parseIp('192.168.1.5');
   const seen = (text: string) => ({ local, seen: parseEndpoint(text) });
-  const own = ownCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6783')]);
+  const own = localCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6783')]);
   assert.deepEqual(own, [candidate('203.0.113.9:6783'), candidate('192.168.1.5:6783', false)]);
-  assert.equal(changesPorts(own), false);
-  const other = ownCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6784')]);
-  assert.equal(changesPorts(other), true);
+  assert.equal(isSymmetricNat(own), false);
+  const other = localCandidates(port, [seen('203.0.113.9:6783'), seen('203.0.113.9:6784')]);
+  assert.equal(isSymmetricNat(other), true);
   // The many ports of a symmetric NAT must not crowd out other candidates.
   const many = Array.from({ length: 20 }, (_, i) => seen(`203.0.113.9:${7000 + i}`));
   const ipv6 = { local: parseIp('2001:db8::5'), seen: parseEndpoint('[2001:db8::5]:6783') };
-  assert.deepEqual(ownCandidates(port, [...many, ipv6]), [
+  assert.deepEqual(localCandidates(port, [...many, ipv6]), [
     ...[candidate('203.0.113.9:7000'), candidate('203.0.113.9:7001')],
     ...[candidate('[2001:db8::5]:6783'), candidate('192.168.1.5:6783', false)],
   ]);

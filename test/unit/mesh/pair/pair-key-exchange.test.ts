@@ -8,8 +8,8 @@ import { toHex } from '../../../../core/bytes.js';
 import { HOST_KEY_BYTES, HostKey } from '../../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { PairKey } from '../../../../mesh/overlay.js';
-import type { Candidate } from '../../../../mesh/pair/candidates.js';
-import { type Paired, Pairing } from '../../../../mesh/pair/pair-key-exchange.js';
+import type { NatCandidate } from '../../../../mesh/pair/candidates.js';
+import { PairKeyExchange, type PairKeyResult } from '../../../../mesh/pair/pair-key-exchange.js';
 import { CIPHERS, type Cipher } from '../../../../mesh/peer/negotiate-cipher.js';
 import { SeededRandom } from '../../../sim/world/seeded-random.js';
 
@@ -30,9 +30,9 @@ class Host {
   readonly keys: PairKey[] = [];
   readonly mtus: number[] = [];
   readonly counts = new Map<string, number>();
-  readonly pairing: Pairing;
-  candidates: readonly Candidate[] = [];
-  readonly paired: Paired[] = [];
+  readonly pairing: PairKeyExchange;
+  candidates: readonly NatCandidate[] = [];
+  readonly paired: PairKeyResult[] = [];
   /** The other host's key, or null if it is unknown. */
   theirKey: HostKey | null;
 
@@ -40,7 +40,7 @@ class Host {
     this.name = name;
     const other = name === A ? B : A;
     this.theirKey = KEYS.get(other) as HostKey;
-    this.pairing = new Pairing(
+    this.pairing = new PairKeyExchange(
       { name, ciphers },
       {
         keys: { hostKey: KEYS.get(name) as HostKey, keyOf: () => this.theirKey?.publicKey ?? null },
@@ -90,13 +90,13 @@ const last = (host: Host): string => {
 test('one request and one response give both hosts the same pair key', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
-  b.pairing.want(A, 0);
+  b.pairing.requestKey(A, 0);
   assert.equal(fixture.wire.length, 1);
   fixture.settle(0);
   assert.equal(last(a), last(b));
   assert.deepEqual([a.keys[0]?.isReady, b.keys[0]?.isReady], [false, true]);
   const first = last(a);
-  a.pairing.want(B, 180_000);
+  a.pairing.requestKey(B, 180_000);
   fixture.settle(180_000);
   assert.equal(last(a), last(b));
   assert.notEqual(last(a), first);
@@ -112,7 +112,7 @@ test('the key exchange selects AEGIS-256 only if both hosts support it', () => {
     [OTHERS, CIPHERS, 'aes-256-gcm'],
   ] as const) {
     const fixture = new Fixture(ofA, ofB);
-    fixture.a.pairing.want(B, 0);
+    fixture.a.pairing.requestKey(B, 0);
     fixture.settle(0);
     for (const { keys } of [fixture.a, fixture.b]) assert.equal(keys[0]?.cipher, agreed);
   }
@@ -121,8 +121,8 @@ test('the key exchange selects AEGIS-256 only if both hosts support it', () => {
 test('when both hosts request a key simultaneously, the request from the lower peer name wins', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
-  a.pairing.want(B, 0);
-  b.pairing.want(A, 0);
+  a.pairing.requestKey(B, 0);
+  b.pairing.requestKey(A, 0);
   fixture.settle(5);
   assert.deepEqual([a.keys.length, b.keys.length], [1, 1]);
   assert.equal(last(a), last(b));
@@ -132,8 +132,8 @@ test('when both hosts request a key simultaneously, the request from the lower p
 test('key requests that cross on a slow path still result in a single key', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
-  a.pairing.want(B, 0);
-  b.pairing.want(A, 0);
+  a.pairing.requestKey(B, 0);
+  b.pairing.requestKey(A, 0);
   const [fromA, fromB] = fixture.wire.splice(0) as [Message, Message];
   fixture.deliver(fromB, 2_000);
   fixture.deliver(fromA, 2_000);
@@ -145,8 +145,8 @@ test('key requests that cross on a slow path still result in a single key', () =
 test('a retransmitted key request gets the same response, which is accepted even if it is late', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
-  a.pairing.want(B, 0);
-  a.pairing.want(B, 1_000);
+  a.pairing.requestKey(B, 0);
+  a.pairing.requestKey(B, 1_000);
   const [first, second] = fixture.wire.splice(0) as [Message, Message];
   assert.deepEqual(second, first);
   fixture.deliver(first, 4_000);
@@ -161,32 +161,32 @@ test('a retransmitted key request gets the same response, which is accepted even
 test('unanswered key requests are retransmitted with backoff, and a late response is accepted', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
-  for (let ms = 0; ms < 30_000; ms += 1_000) a.pairing.want(B, ms);
+  for (let ms = 0; ms < 30_000; ms += 1_000) a.pairing.requestKey(B, ms);
   assert.ok(fixture.wire.length >= 6 && fixture.wire.length <= 10, `${fixture.wire.length} asks`);
   fixture.deliver(fixture.wire[0] as Message, 29_000);
   fixture.deliver(fixture.wire.at(-1) as Message, 29_500);
   assert.equal(last(a), last(b));
   fixture.wire.splice(0);
-  a.pairing.want(B, 180_000);
-  a.pairing.want(B, 210_000);
+  a.pairing.requestKey(B, 180_000);
+  a.pairing.requestKey(B, 210_000);
   const [first, second] = fixture.wire as [Message, Message];
   assert.notDeepEqual(second, first);
 });
 
 test('the responder does not start its own key exchange while its response is in flight', () => {
   const fixture = new Fixture();
-  fixture.a.pairing.want(B, 0);
+  fixture.a.pairing.requestKey(B, 0);
   fixture.deliver(fixture.wire.shift() as Message, 10);
-  fixture.b.pairing.want(A, 20);
+  fixture.b.pairing.requestKey(A, 20);
   assert.equal(fixture.wire.length, 1);
-  fixture.b.pairing.want(A, 1_010);
+  fixture.b.pairing.requestKey(A, 1_010);
   assert.equal(fixture.wire.length, 2);
 });
 
 test('rejects modified or reflected key exchange messages', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
-  a.pairing.want(B, 0);
+  a.pairing.requestKey(B, 0);
   const request = fixture.wire.shift() as Message;
   const code = 'handshake-forged';
   for (const at of [1, 40, 1_220, 1_249]) {
@@ -213,14 +213,14 @@ test("a host neither sends nor answers key requests until it knows the peer's ho
   const fixture = new Fixture();
   const { a, b } = fixture;
   b.theirKey = null;
-  b.pairing.want(A, 0);
+  b.pairing.requestKey(A, 0);
   assert.equal(fixture.wire.length, 0);
-  a.pairing.want(B, 0);
+  a.pairing.requestKey(B, 0);
   fixture.settle(0);
   assert.equal(b.keys.length, 0);
-  assert.equal(b.counts.get('pair-ask-of-unknown-host'), 1);
+  assert.equal(b.counts.get('pair-request-from-unknown-host'), 1);
   b.theirKey = KEYS.get(A) as HostKey;
-  a.pairing.want(B, 1_000);
+  a.pairing.requestKey(B, 1_000);
   fixture.settle(1_000);
   assert.equal(last(a), last(b));
 });
@@ -229,7 +229,7 @@ test('no key request is sent to a member with an invalid public key', () => {
   const { a, wire } = new Fixture();
   // Any member can admit a fake host with an arbitrary key.
   a.theirKey = { publicKey: new Uint8Array(HOST_KEY_BYTES) } as HostKey;
-  a.pairing.want(B, 0);
+  a.pairing.requestKey(B, 0);
   assert.equal(wire.length, 0);
   assert.equal(a.counts.get('pair-key-invalid'), 1);
 });
@@ -237,7 +237,7 @@ test('no key request is sent to a member with an invalid public key', () => {
 test('a flood of forged key requests costs at most 200 checks, and a genuine request within that budget is answered', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
-  a.pairing.want(B, 0);
+  a.pairing.requestKey(B, 0);
   const request = fixture.wire.shift() as Message;
   let refused = 0;
   const forge = (count: number): void => {
@@ -266,7 +266,7 @@ test('key requests from one host are rate-limited to a burst of four', () => {
   for (let i = 0; i < 20; i++) {
     // Discard the pending exchange so that the next request is a new one.
     a.pairing.forget(B);
-    a.pairing.want(B, 0);
+    a.pairing.requestKey(B, 0);
     fixture.deliver(fixture.wire.shift() as Message, 1_000);
     responses += fixture.wire.splice(0).length;
   }
@@ -277,7 +277,7 @@ test('key requests from one host are rate-limited to a burst of four', () => {
 test('an MTU reported by a relay is clamped to a minimum of 1,280', () => {
   const fixture = new Fixture();
   const { a, b } = fixture;
-  a.pairing.want(B, 0);
+  a.pairing.requestKey(B, 0);
   fixture.settle(0);
   // Send the MTU reports that a relay would send.
   b.pairing.reportMtu(A, B, 1_302);

@@ -10,12 +10,12 @@ import {
   type AdmissionView,
   decideAdmission,
 } from '../../../../mesh/peer/admission.js';
-import { ORIGINAL_OVER_IPV6 } from '../../../../mesh/peer/leave-reasons.js';
+import { LEGACY_PEER_OVER_IPV6 } from '../../../../mesh/peer/close-reasons.js';
 import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.js';
 import {
   announceConnections,
   CONNECTIONS_FEATURE,
-  isLostByCaller,
+  isLostByInitiator,
   parseConnections,
 } from '../../../../mesh/peer/open-connections.js';
 import { isTrustedAddress } from '../../../../mesh/peer/trusted-subnets.js';
@@ -63,7 +63,7 @@ test('a new peer with a common overlay is admitted', () => {
 test('rejects a legacy peer over IPv6, which its data path does not support', () => {
   const remoteAddr = '[2001:db8::2]:6783';
   assert.equal(decideAdmission({ ...request, remoteAddr }, view).type, 'admit');
-  assert.equal(refusal({ remoteAddr, seniorityMs: null })?.code, ORIGINAL_OVER_IPV6);
+  assert.equal(refusal({ remoteAddr, seniorityMs: null })?.code, LEGACY_PEER_OVER_IPV6);
   assert.equal(decideAdmission({ ...request, seniorityMs: null }, view).type, 'admit');
 });
 
@@ -141,7 +141,7 @@ test('a connection is considered lost if it predates the dial and the dialling p
   const uids = [1n, 2n ** 63n + 5n];
   const advertised = parseConnections(announceConnections(uids)[CONNECTIONS_FEATURE]);
   const isLost = (connectionUid: bigint, establishedMs: number | null, connections = advertised) =>
-    isLostByCaller({ connectionUid, establishedMs }, connections, 10_000);
+    isLostByInitiator({ connectionUid, establishedMs }, connections, 10_000);
   assert.deepEqual(
     [isLost(1n, 0), isLost(2n ** 63n + 5n, 0), isLost(2n, 0), isLost(2n, 10_000), isLost(2n, null)],
     [false, false, true, false, false],

@@ -7,13 +7,20 @@ import { test } from 'node:test';
 import { concatBytes, equalBytes, fromHex, toHex, utf8 } from '../../../../core/bytes.js';
 import { MAX_CONTROL_FRAME_BYTES } from '../../../../core/limits.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
-import { TAG } from '../../../../mesh/control-message.js';
+import { CONTROL_TAG } from '../../../../mesh/control-message.js';
+import { localCloseReason } from '../../../../mesh/peer/close-reasons.js';
 import { encodeFeatures } from '../../../../mesh/peer/features.js';
-import { leaveLater } from '../../../../mesh/peer/leave-reasons.js';
 import { systemRandom } from '../../../../sys/random.js';
-import { ConnectionRig, exchange, type RigOptions } from '../../../sim/world/connection-rig.js';
+import {
+  ConnectionRig,
+  type ConnectionRigOptions,
+  exchange,
+} from '../../../sim/world/connection-rig.js';
 
-function pair(outbound: RigOptions = {}, inbound: RigOptions = {}): [ConnectionRig, ConnectionRig] {
+function pair(
+  outbound: ConnectionRigOptions = {},
+  inbound: ConnectionRigOptions = {},
+): [ConnectionRig, ConnectionRig] {
   const a = new ConnectionRig(outbound).start();
   const b = new ConnectionRig({
     outbound: false,
@@ -44,13 +51,13 @@ const THEIR_FEATURES = new Map([
 function holdingPair(): [ConnectionRig, ConnectionRig] {
   const [a, b] = pair({ autoAdmit: false });
   exchange(a, b);
-  assert.ok(a.connection.holding);
+  assert.ok(a.connection.isAwaitingAdmission);
   assert.equal(b.connection.state, 'running');
   return [a, b];
 }
 
 const password = utf8('open sesame');
-const modes: { name: string; options: RigOptions }[] = [
+const modes: { name: string; options: ConnectionRigOptions }[] = [
   { name: 'plain', options: {} },
   { name: 'with password', options: { password } },
   { name: 'with password, protocol 3', options: { password, maxVersion: 3 } },
@@ -70,15 +77,15 @@ for (const { name, options } of modes) {
     assert.equal(b.introduction!.features.get('Zebra'), options.maxVersion === 1 ? undefined : '1');
     assert.equal(a.introduction!.shortId, null);
     const large = new Uint8Array(300_000).fill(7);
-    assert.ok(a.connection.send(TAG.gossip, large));
-    assert.ok(b.connection.send(TAG.overlayControl, Uint8Array.of(0, 1)));
+    assert.ok(a.connection.send(CONTROL_TAG.gossip, large));
+    assert.ok(b.connection.send(CONTROL_TAG.overlayControl, Uint8Array.of(0, 1)));
     a.collect();
     b.collect();
     exchange(a, b);
     assert.equal(b.messages.length, 1);
     assert.ok(equalBytes(b.messages[0]!.payload, large));
     assert.deepEqual(a.messages, [
-      { type: 'message', tag: TAG.overlayControl, payload: Uint8Array.of(0, 1) },
+      { type: 'message', tag: CONTROL_TAG.overlayControl, payload: Uint8Array.of(0, 1) },
     ]);
   });
 }
@@ -245,11 +252,11 @@ test('blank messages and unknown tags are counted, not delivered', () => {
 test('sending or receiving a control message above 10 MiB closes the session', () => {
   const [a, b] = pair();
   exchange(a, b);
-  assert.ok(a.connection.send(TAG.gossip, new Uint8Array(MAX_CONTROL_FRAME_BYTES - 1)));
+  assert.ok(a.connection.send(CONTROL_TAG.gossip, new Uint8Array(MAX_CONTROL_FRAME_BYTES - 1)));
   a.collect();
   exchange(a, b);
   assert.equal(b.messages.length, 1);
-  assert.ok(!a.connection.send(TAG.gossip, new Uint8Array(MAX_CONTROL_FRAME_BYTES)));
+  assert.ok(!a.connection.send(CONTROL_TAG.gossip, new Uint8Array(MAX_CONTROL_FRAME_BYTES)));
   a.collect();
   assert.equal(a.reason?.code, 'message-too-large');
   b.feed(fromHex('00a00001'));
@@ -264,7 +271,7 @@ test('rejects a feature map that exceeds the size limit', () => {
 test('a replayed encrypted message closes the session', () => {
   const [a, b] = pair({ password }, { password });
   exchange(a, b);
-  a.connection.send(TAG.gossip, Uint8Array.of(1));
+  a.connection.send(CONTROL_TAG.gossip, Uint8Array.of(1));
   a.collect();
   const frame = a.writes[0]!;
   b.feed(frame);
@@ -275,14 +282,16 @@ test('a replayed encrypted message closes the session', () => {
 
 test('no message is processed before admission', () => {
   const [a, b] = holdingPair();
-  b.connection.send(TAG.gossip, Uint8Array.of(9));
+  b.connection.send(CONTROL_TAG.gossip, Uint8Array.of(9));
   b.collect();
   exchange(a, b);
   assert.equal(a.messages.length, 0);
-  assert.ok(!a.connection.send(TAG.gossip, Uint8Array.of(1)));
+  assert.ok(!a.connection.send(CONTROL_TAG.gossip, Uint8Array.of(1)));
   a.connection.admit(0);
   a.collect();
-  assert.deepEqual(a.messages, [{ type: 'message', tag: TAG.gossip, payload: Uint8Array.of(9) }]);
+  assert.deepEqual(a.messages, [
+    { type: 'message', tag: CONTROL_TAG.gossip, payload: Uint8Array.of(9) },
+  ]);
 });
 
 test('a session awaiting admission closes after 60 s or when its input buffer overflows', () => {
@@ -316,9 +325,9 @@ test('closing a connection keeps pending writes and drops undelivered messages',
   const [a, b] = pair();
   exchange(a, b);
   a.connection.handleBytes(fromHex('0000000204aa'), 0);
-  a.connection.send(TAG.gossip, Uint8Array.of(1));
-  a.connection.close(leaveLater('test', 'test'), 0);
-  a.connection.close(leaveLater('again', 'again'), 0);
+  a.connection.send(CONTROL_TAG.gossip, Uint8Array.of(1));
+  a.connection.close(localCloseReason('test', 'test'), 0);
+  a.connection.close(localCloseReason('again', 'again'), 0);
   a.collect();
   assert.equal(a.messages.length, 0);
   assert.equal(a.writes.length, 1);

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { parseIp } from '../../../../core/ip.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { Standing } from '../../../../mesh/book/standing.js';
+import { CONNECTED_TO_SELF, LEGACY_PEER_OVER_IPV6 } from '../../../../mesh/peer/close-reasons.js';
 import {
   Dialer,
   type DialerOptions,
@@ -12,20 +12,20 @@ import {
   MAX_DISCOVERED_TARGETS,
 } from '../../../../mesh/peer/dial.js';
 import {
-  FIRST_INTERVAL_MS,
-  MAX_INTERVAL_MS,
-  MAX_SILENT_INTERVAL_MS,
+  INITIAL_BACKOFF_MS,
+  MAX_DIAL_BACKOFF_MS,
+  MAX_UNREACHABLE_BACKOFF_MS,
 } from '../../../../mesh/peer/dial-target-backoff.js';
 import { FORGET_AFTER_MS } from '../../../../mesh/peer/known-neighbours.js';
-import { CONNECTED_TO_SELF, ORIGINAL_OVER_IPV6 } from '../../../../mesh/peer/leave-reasons.js';
-import type { Choice } from '../../../../mesh/topology/chosen-links.js';
+import type { PeerState } from '../../../../mesh/records/peer-state.js';
+import type { LinkSelection } from '../../../../mesh/topology/chosen-links.js';
 import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
 import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
 
 const REFUSED = { code: 'econnrefused', text: 'connection refused' };
 const OTHER = 2 as PeerName;
 /** A link selection that makes the dialer connect to every peer immediately. */
-const ALL_PEERS: Choice = {
+const ALL_PEERS: LinkSelection = {
   ring: new Set(),
   peers: new Set(),
   busy: new Set(Array.from({ length: 10_000 }, (_, i) => i as PeerName)),
@@ -38,8 +38,8 @@ interface World {
   readonly connections: { remoteAddr: string; outbound: boolean }[];
   peers: readonly PeerEntry[];
   readonly connectedPeers: Set<PeerName>;
-  chosen: Choice;
-  readonly standings: Map<PeerName, Standing>;
+  chosen: LinkSelection;
+  readonly standings: Map<PeerName, PeerState>;
 }
 
 function setup(options: Partial<DialerOptions> = {}, seed = 1) {
@@ -56,7 +56,7 @@ function setup(options: Partial<DialerOptions> = {}, seed = 1) {
     peers: new Map(world.peers.map((peer) => [peer.name, peer])),
     self,
     connectionCount: world.connections.length,
-    standingOf: (peer: PeerName) => world.standings.get(peer) ?? 'missing',
+    peerState: (peer: PeerName) => world.standings.get(peer) ?? 'missing',
   });
   const dialer = new Dialer(
     { ownPort: 6783, discovery: true, connLimit: 0, ...options },
@@ -93,7 +93,7 @@ test("direct peers are dialled immediately, on the local router's port unless a 
     '10.0.0.2:9 direct',
     '[fe80::1]:7000 direct',
   ]);
-  assert.deepEqual(dialer.directTexts(), ['a', 'b:9', 'c']);
+  assert.deepEqual(dialer.configuredTargets(), ['a', 'b:9', 'c']);
   assert.equal(dialer.nextTimeout(), null);
 });
 
@@ -101,19 +101,19 @@ test('the dial backoff grows by 50% per attempt from about 2 s to about 10 s, wi
   const { dialer } = setup();
   dialer.connect([item('a', '10.0.0.1')], false, 0);
   let nowMs = 0;
-  let intervalMs = FIRST_INTERVAL_MS;
+  let intervalMs = INITIAL_BACKOFF_MS;
   for (let attempt = 0; attempt < 30; attempt++) {
     assert.deepEqual(dials(dialer), ['10.0.0.1:6783 direct']);
     dialer.handleAttemptFailed('10.0.0.1:6783', REFUSED, nowMs);
     const delayMs = dialer.nextTimeout()!.atMs - nowMs;
     assert.ok(delayMs >= intervalMs / 2 && delayMs < intervalMs * 1.5, `${delayMs}`);
-    intervalMs = Math.min(intervalMs * 1.5, MAX_SILENT_INTERVAL_MS);
+    intervalMs = Math.min(intervalMs * 1.5, MAX_UNREACHABLE_BACKOFF_MS);
     dialer.handleTimeout(nowMs + delayMs - 1);
     assert.deepEqual(dials(dialer), []);
     nowMs += delayMs;
     dialer.handleTimeout(nowMs);
   }
-  assert.equal(intervalMs, MAX_SILENT_INTERVAL_MS);
+  assert.equal(intervalMs, MAX_UNREACHABLE_BACKOFF_MS);
   assert.deepEqual(stateOf(dialer, '10.0.0.1:6783')?.lastError, REFUSED);
 });
 
@@ -129,7 +129,7 @@ test('the dial backoff grows to 6 minutes for a host that accepts TCP but reject
     nowMs += delayMs;
     dialer.handleTimeout(nowMs);
   }
-  assert.ok(delayMs >= MAX_INTERVAL_MS / 2);
+  assert.ok(delayMs >= MAX_DIAL_BACKOFF_MS / 2);
   dials(dialer);
   dialer.handleEnded('10.0.0.1:6783', ENDED, null, nowMs);
   dialer.retryNow(nowMs);
@@ -200,13 +200,13 @@ test('an address that turned out to be the local host is redialled with a backof
   let nowMs = 1;
   for (const longestMs of [45_000, 67_500, 101_250]) {
     dialer.handleEnded('10.0.0.1:6783', OURSELF, null, nowMs);
-    assert.equal(dialer.foreignDirectCount(), 1);
+    assert.equal(dialer.remoteTargetCount(), 1);
     const tryAtMs = stateOf(dialer, '10.0.0.1:6783')?.tryAtMs ?? assert.fail();
     assert.ok(tryAtMs - nowMs >= longestMs / 3 && tryAtMs - nowMs <= longestMs, `${tryAtMs}`);
     nowMs = tryAtMs;
     dialer.handleTimeout(nowMs);
     assert.ok(dials(dialer).includes('10.0.0.1:6783 direct'));
-    assert.equal(dialer.foreignDirectCount(), 1, 'while it is called again, too');
+    assert.equal(dialer.remoteTargetCount(), 1, 'while it is called again, too');
   }
 });
 
@@ -265,7 +265,7 @@ test('skips addresses of a hostname that lead to the local host or to an incompa
   const key = '[2001:db8::1]:6783';
   dialer.connect([item('a', '2001:db8::1 10.0.0.1 10.0.0.2')], false, 0);
   dials(dialer);
-  dialer.handleEnded(key, { code: ORIGINAL_OVER_IPV6, text: '' }, OTHER, 1, key);
+  dialer.handleEnded(key, { code: LEGACY_PEER_OVER_IPV6, text: '' }, OTHER, 1, key);
   assert.deepEqual(dials(dialer), ['10.0.0.1:6783,10.0.0.2:6783 direct'], 'at once');
   dialer.handleEnded(key, OURSELF, null, 2, '10.0.0.1:6783');
   assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct']);
@@ -342,7 +342,7 @@ test('replacing or forgetting direct peers stops retries but keeps existing sess
   dialer.handleAttemptFailed('10.0.0.2:6783', REFUSED, 1);
   dialer.connect([item('c', '10.0.0.3')], true, 2);
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783 direct']);
-  assert.deepEqual(dialer.directTexts(), ['c']);
+  assert.deepEqual(dialer.configuredTargets(), ['c']);
   assert.equal(stateOf(dialer, '10.0.0.2:6783'), undefined);
   assert.equal(stateOf(dialer, '10.0.0.1:6783')?.state, 'connected');
   world.connections.pop();
@@ -520,7 +520,7 @@ test('repeated refreshes do not rescan a large topology each time', () => {
     self: 1 as PeerName,
     connectionCount: 0,
     chosen: ALL_PEERS,
-    standingOf: () => 'missing' as const,
+    peerState: () => 'missing' as const,
   });
   const countingPeers = new Map(peers.map((peer) => [peer.name, peer]));
   const { values } = Map.prototype;

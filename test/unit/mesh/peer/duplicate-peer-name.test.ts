@@ -8,7 +8,7 @@ import type { HostKey } from '../../../../core/crypto/host-key.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
   encodeNameMessage,
-  encodeRefusal,
+  encodeNameRefusal,
   NameClaims,
 } from '../../../../mesh/peer/duplicate-peer-name.js';
 import { hostKeyOf } from '../../../support/members.js';
@@ -19,7 +19,7 @@ const ownKey = hostKeyOf(name);
 const HOUR = 3_600_000;
 
 /** Creates a host that uses the contested name and records the messages it sends. */
-function host(uid: bigint, hostKey: HostKey, isAlone = false, knowsOnlyOriginals = false) {
+function host(uid: bigint, hostKey: HostKey, isAlone = false, hasOnlyLegacyNeighbours = false) {
   const sent: Uint8Array[] = [];
   const state = { isLost: false, sent, answers: [] as string[] };
   const claims = new NameClaims(
@@ -33,7 +33,7 @@ function host(uid: bigint, hostKey: HostKey, isAlone = false, knowsOnlyOriginals
       onAnswer: (_, kept) => {
         state.answers.push(kept === null ? 'released' : 'kept');
       },
-      knowsOnlyOriginals: () => knowsOnlyOriginals,
+      hasOnlyLegacyNeighbours: () => hasOnlyLegacyNeighbours,
       onLost: () => {
         state.isLost = true;
       },
@@ -51,7 +51,7 @@ function host(uid: bigint, hostKey: HostKey, isAlone = false, knowsOnlyOriginals
 function ask(owner: ReturnType<typeof host>, older: ReturnType<typeof host>): Uint8Array {
   const asking = host(9n, hostKeyOf(neighbour));
   const newcomer = { ...older.claims.own(2 * HOUR), nickname: '' };
-  assert.ok(asking.claims.ask(newcomer, 0));
+  assert.ok(asking.claims.queryOwner(newcomer, 0));
   owner.claims.onGossipUnicast(asking.sent[0] as Uint8Array, neighbour, HOUR);
   return owner.sent.at(-1) as Uint8Array;
 }
@@ -66,23 +66,23 @@ test('forged name claims from another member cannot take the name of a running h
       const payload = encodeNameMessage({ ...claim, kind, proof });
       owner.claims.onGossip(payload, neighbour, HOUR);
       owner.claims.onGossipUnicast(payload, neighbour, HOUR);
-      owner.claims.handleRefusal(encodeRefusal('', payload), HOUR);
+      owner.claims.handleRefusal(encodeNameRefusal('', payload), HOUR);
     }
   }
   const session = { ownSeniorityMs: HOUR, remoteAddr: '192.0.2.7:6783' };
   const peer = { ...claim, hostKey: attacker.publicKey };
-  owner.claims.handleNamesake(peer, session, HOUR);
+  owner.claims.handleSameNamePeer(peer, session, HOUR);
   assert.equal(owner.isLost, false);
 });
 
 test('a recently started host yields its name to a conflicting topology entry only in an all-legacy mesh', () => {
-  for (const knowsOnlyOriginals of [false, true]) {
-    const young = host(5n, ownKey, false, knowsOnlyOriginals);
+  for (const hasOnlyLegacyNeighbours of [false, true]) {
+    const young = host(5n, ownKey, false, hasOnlyLegacyNeighbours);
     // A v3 neighbour would have checked with this host before admitting another with the same name.
     for (const nowMs of [60_000, 80_000]) {
       young.claims.handleRival({ uid: 7n, nickname: '' }, nowMs);
     }
-    assert.equal(young.isLost, knowsOnlyOriginals);
+    assert.equal(young.isLost, hasOnlyLegacyNeighbours);
   }
 });
 
@@ -97,11 +97,11 @@ test('rate-limits replies to a flood of name claims', () => {
 test('a connected host keeps its name even if a clone claims to be older', () => {
   const [owner, clone] = [host(5n, ownKey), host(7n, ownKey, true)];
   const old = { name, uid: 7n, seniorityMs: 9e14, nickname: '', hostKey: ownKey.publicKey };
-  owner.claims.handleNamesake(old, { ownSeniorityMs: HOUR, remoteAddr: '' }, HOUR);
+  owner.claims.handleSameNamePeer(old, { ownSeniorityMs: HOUR, remoteAddr: '' }, HOUR);
   owner.claims.handleRefusal(clone.claims.refusalFor(5n, HOUR), HOUR);
   const answer = ask(owner, clone);
   assert.equal(owner.isLost, false);
-  clone.claims.handleRefusal(encodeRefusal('', answer), 2 * HOUR);
+  clone.claims.handleRefusal(encodeNameRefusal('', answer), 2 * HOUR);
   assert.equal(clone.isLost, true, 'an honest copy takes another name');
 });
 
@@ -109,7 +109,7 @@ test('a new host with a different key yields the name to its current owner', () 
   const newcomer = host(7n, hostKeyOf(neighbour), true);
   const answer = ask(host(5n, ownKey), newcomer);
   const refuse = (nowMs: number): void =>
-    newcomer.claims.handleRefusal(encodeRefusal('', answer), nowMs);
+    newcomer.claims.handleRefusal(encodeNameRefusal('', answer), nowMs);
   refuse(2 * HOUR);
   assert.equal(newcomer.isLost, false, 'others may let it in, and then the first one has lied');
   refuse(2 * HOUR + 5_000);
@@ -119,7 +119,7 @@ test('a new host with a different key yields the name to its current owner', () 
 test("a reply to a name query is accepted only if it is signed by the name's owner", () => {
   const asking = host(9n, hostKeyOf(neighbour));
   const newcomer = { name, uid: 7n, seniorityMs: 0, nickname: '' };
-  asking.claims.ask(newcomer, 0);
+  asking.claims.queryOwner(newcomer, 0);
   const query = asking.sent[0] as Uint8Array;
   for (const key of [hostKeyOf(neighbour), ownKey]) {
     const owner = host(5n, key);

@@ -12,14 +12,14 @@ import {
   secretboxOpen,
 } from '../../../../core/crypto/nacl.js';
 import { encodeFeatures } from '../../../../mesh/peer/features.js';
-import { MessageSeal } from '../../../../mesh/peer/legacy/session-crypto.js';
-import { ConnectionRig, type RigOptions } from '../../../sim/world/connection-rig.js';
+import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/session-crypto.js';
+import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.js';
 
 const password = utf8('open sesame');
 const HEADER_BYTES = 7;
 const SHARE_BYTES = 33;
 
-const end = (outbound: boolean, options: RigOptions = {}): ConnectionRig =>
+const end = (outbound: boolean, options: ConnectionRigOptions = {}): ConnectionRig =>
   new ConnectionRig({
     outbound,
     password,
@@ -53,7 +53,7 @@ for (const outbound of [false, true]) {
     const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
     const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
     const guess = deriveSessionKey(attacker, theirPublic, utf8('guess'));
-    const sealed = new MessageSeal(guess, !outbound).seal(encodeFeatures(new Map()));
+    const sealed = new LegacyMessageCipher(guess, !outbound).seal(encodeFeatures(new Map()));
     const before = rig.written.length;
     rig.feed(concatBytes(Uint8Array.of(0, 0, 0, sealed.length), sealed));
     assert.equal(rig.reason?.code, 'wrong-password');
@@ -69,7 +69,7 @@ for (const outbound of [false, true]) {
       const rig = end(outbound).feed(header(1, 2)).feed(oldStyleKey);
       const theirPublic = rig.written.subarray(HEADER_BYTES + 1, HEADER_BYTES + SHARE_BYTES);
       const key = deriveSessionKey(attacker, theirPublic, word);
-      const sealed = new MessageSeal(key, !outbound).seal(utf8('nonsense'));
+      const sealed = new LegacyMessageCipher(key, !outbound).seal(utf8('nonsense'));
       rig.feed(concatBytes(Uint8Array.of(0, 0, 0, sealed.length), sealed));
       assert.equal(rig.connection.state, 'closed');
       return toHex(rig.written);

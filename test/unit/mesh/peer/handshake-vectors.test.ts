@@ -10,7 +10,7 @@ import { secretboxOpen, secretboxSeal } from '../../../../core/crypto/nacl.js';
 import { GobDecoder } from '../../../../core/gob/index.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { decodeFeatures, featureMapSchema } from '../../../../mesh/peer/features.js';
-import { MessageSeal } from '../../../../mesh/peer/legacy/session-crypto.js';
+import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/session-crypto.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { loadVectors } from '../../../support/vectors.js';
 
@@ -81,7 +81,7 @@ function sentFeatures(
   const length = new DataView(frame.buffer, frame.byteOffset).getUint32(0);
   const body = frame.subarray(4, 4 + length);
   if (end.session_key === undefined) return decodeFeatures(body);
-  const opened = new MessageSeal(fromHex(end.session_key), outbound).open(body);
+  const opened = new LegacyMessageCipher(fromHex(end.session_key), outbound).open(body);
   assert.ok(opened !== null);
   return decodeFeatures(opened);
 }
@@ -166,8 +166,8 @@ function checkFailure(rig: ConnectionRig, self: End): void {
 for (const run of vectors.sealed_frames) {
   test(`encrypted control messages from the ${run.sender_is_outbound ? 'outbound' : 'inbound'} side match the Weave Net 2 vectors`, () => {
     const key = fromHex(run.session_key);
-    const sealer = new MessageSeal(key, run.sender_is_outbound);
-    const opener = new MessageSeal(key, run.sender_is_outbound);
+    const sealer = new LegacyMessageCipher(key, run.sender_is_outbound);
+    const opener = new LegacyMessageCipher(key, run.sender_is_outbound);
     for (const message of run.messages) {
       const plaintext = fromHex(message.plaintext);
       assert.equal(toHex(sealer.seal(plaintext)), message.sealed);

@@ -7,9 +7,9 @@ import { test } from 'node:test';
 import { concatBytes, utf8 } from '../../../../core/bytes.js';
 import { formatNetworkPassword } from '../../../../core/crypto/network-password.js';
 import type { Random } from '../../../../core/random.js';
-import { TAG } from '../../../../mesh/control-message.js';
+import { CONTROL_TAG } from '../../../../mesh/control-message.js';
 import { systemRandom } from '../../../../sys/random.js';
-import { ConnectionRig, type RigOptions } from '../../../sim/world/connection-rig.js';
+import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.js';
 import { searchSize } from '../../../support/thoroughness.js';
 
 const made = (byte: number): Uint8Array =>
@@ -17,7 +17,11 @@ const made = (byte: number): Uint8Array =>
 /** A generated password with a random PSK, and a guessable password chosen by a user. */
 const PASSWORDS = { made: made(5), own: utf8('open sesame') };
 
-const end = (outbound: boolean, password: Uint8Array, options: RigOptions = {}): ConnectionRig =>
+const end = (
+  outbound: boolean,
+  password: Uint8Array,
+  options: ConnectionRigOptions = {},
+): ConnectionRig =>
   new ConnectionRig({
     outbound,
     password,
@@ -64,7 +68,7 @@ for (const [kind, password] of Object.entries(PASSWORDS)) {
     assert.equal(a?.connectionUid, b?.connectionUid);
     assert.equal(a?.hostKey?.length, 64);
     for (const [from, to] of [ends, [ends[1], ends[0]]] as const) {
-      from.connection.send(TAG.gossip, Uint8Array.of(1, 2, 3));
+      from.connection.send(CONTROL_TAG.gossip, Uint8Array.of(1, 2, 3));
       from.collect();
       connect(ends);
       assert.deepEqual(to.messages.at(-1)?.payload, Uint8Array.of(1, 2, 3));
@@ -84,7 +88,7 @@ test('both peers report a password mismatch for any mix of generated and user-ch
 });
 
 test('a handshake probe confirms that the password is accepted without starting a session', () => {
-  const ends = [end(true, PASSWORDS.made, { isTrial: true }), end(false, PASSWORDS.made)] as const;
+  const ends = [end(true, PASSWORDS.made, { isProbe: true }), end(false, PASSWORDS.made)] as const;
   connect(ends);
   assert.deepEqual(codes(ends), [undefined, 'trial']);
   assert.notEqual(ends[0].introduction, null);

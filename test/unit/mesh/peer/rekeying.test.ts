@@ -7,12 +7,8 @@ import { test } from 'node:test';
 import { concatBytes, toHex, utf8 } from '../../../../core/bytes.js';
 import { AgreementKey } from '../../../../core/crypto/agreement-key.js';
 import { MessageCipher } from '../../../../core/crypto/noise.js';
-import type { SessionSeals } from '../../../../mesh/peer/framing.js';
-import {
-  FRESH_KEYS_INTERVAL_MS,
-  type KeyAction,
-  Rekeying,
-} from '../../../../mesh/peer/rekeying.js';
+import type { SessionCiphers } from '../../../../mesh/peer/framing.js';
+import { REKEY_INTERVAL_MS, type RekeyAction, Rekeying } from '../../../../mesh/peer/rekeying.js';
 import { systemRandom } from '../../../../sys/random.js';
 
 const [ASK, ANSWER, CONFIRM] = [0, 1, 2];
@@ -23,11 +19,11 @@ const firstCipher = (isInitiator: boolean): MessageCipher =>
 
 /** One side of a session. Messages are delivered only when the test calls `read`. */
 class Endpoint {
-  readonly seals: SessionSeals;
+  readonly seals: SessionCiphers;
   readonly machine: Rekeying;
   /** Encrypted messages waiting to be read by the other side, in order. */
   readonly sent: Uint8Array[] = [];
-  readonly actions: KeyAction[] = [];
+  readonly actions: RekeyAction[] = [];
 
   constructor(initiator: boolean, binding = new Uint8Array(32)) {
     this.seals = { sealer: firstCipher(initiator), opener: firstCipher(!initiator) };
@@ -37,8 +33,8 @@ class Endpoint {
     this.machine = new Rekeying(
       {
         initiator,
-        own,
-        theirs: other.publicKey,
+        localStatic: own,
+        remoteStatic: other.publicKey,
         binding,
         seals: this.seals,
         random: systemRandom,
@@ -95,7 +91,7 @@ test('both sides derive the same new key every three minutes', () => {
   const [initiatorSide, responderSide] = ends();
   const seen = new Set<string>();
   for (let round = 1; round <= 3; round++) {
-    const nowMs = round * FRESH_KEYS_INTERVAL_MS;
+    const nowMs = round * REKEY_INTERVAL_MS;
     assert.deepEqual(initiatorSide.machine.nextTimeout(), { atMs: nowMs, reason: 'fresh keys' });
     assert.equal(responderSide.machine.nextTimeout(), null);
     initiatorSide.machine.handleTimeout(nowMs - 1);
@@ -114,7 +110,7 @@ test('old keys are wiped after a rekey', () => {
   const [a, b, c, d] = old.map((key) => new MessageCipher(key));
   Object.assign(initiatorSide.seals, { sealer: a, opener: b });
   Object.assign(responderSide.seals, { opener: c, sealer: d });
-  exchange(initiatorSide, responderSide, 2, FRESH_KEYS_INTERVAL_MS);
+  exchange(initiatorSide, responderSide, 2, REKEY_INTERVAL_MS);
   for (const key of old) assert.deepEqual(key, new Uint8Array(32));
 });
 
@@ -124,7 +120,7 @@ test('neither side uses a new key before the other has installed it, regardless 
     for (const end of [initiatorSide, responderSide]) end.sendMessage(utf8('x'));
   };
   sendTraffic();
-  initiatorSide.machine.handleTimeout(FRESH_KEYS_INTERVAL_MS);
+  initiatorSide.machine.handleTimeout(REKEY_INTERVAL_MS);
   sendTraffic();
   responderSide.read(initiatorSide);
   assert.equal(responderSide.read(initiatorSide)[0], ASK);
@@ -152,7 +148,7 @@ test('neither side uses a new key before the other has installed it, regardless 
 
 test('closes the session on a malformed, out-of-order, premature or forged rekey message', () => {
   const initiatorSide = new Endpoint(true);
-  initiatorSide.machine.handleTimeout(FRESH_KEYS_INTERVAL_MS);
+  initiatorSide.machine.handleTimeout(REKEY_INTERVAL_MS);
   const ask = firstCipher(true)
     .open(initiatorSide.sent[0] as Uint8Array)
     ?.subarray(5) as Uint8Array;
@@ -176,7 +172,7 @@ test('closes the session on a malformed, out-of-order, premature or forged rekey
     assert.throws(() => machine.handleMessage(payload, 0), { code }, toHex(payload.subarray(0, 8)));
   }
   const [asking, asked] = ends();
-  exchange(asking, asked, 2, FRESH_KEYS_INTERVAL_MS);
-  const soon = FRESH_KEYS_INTERVAL_MS + 59_000;
+  exchange(asking, asked, 2, REKEY_INTERVAL_MS);
+  const soon = REKEY_INTERVAL_MS + 59_000;
   assert.throws(() => asked.machine.handleMessage(message(0, 3), soon), { code: 'fresh-keys' });
 });

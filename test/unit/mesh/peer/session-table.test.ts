@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Connection } from '../../../../mesh/peer/connection.js';
 import {
-  MAX_HELD_INPUT_BYTES,
+  MAX_BUFFERED_INPUT_BYTES,
   type Session,
   SessionTable,
 } from '../../../../mesh/peer/session-table.js';
@@ -24,7 +24,7 @@ function session(connId: number): Session & { readonly connection: { heldBytes: 
     established: false,
     establishedMs: null,
     lastFault: null,
-    seenAs: null,
+    observedEndpoint: null,
     blocked: false,
     heldBytes: 0,
     membersDigest: '',
@@ -36,16 +36,16 @@ test('evicts the session with the most buffered input when the shared memory lim
   const table = new SessionTable();
   const [a, b, c] = [session(1), session(2), session(3)];
   for (const one of [a, b, c]) table.add(one);
-  a.connection.heldBytes = MAX_HELD_INPUT_BYTES / 2;
+  a.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES / 2;
   assert.equal(table.noteHeld(a), null);
-  b.connection.heldBytes = MAX_HELD_INPUT_BYTES / 4;
+  b.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES / 4;
   assert.equal(table.noteHeld(b), null);
-  c.connection.heldBytes = MAX_HELD_INPUT_BYTES / 4 + 1;
+  c.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES / 4 + 1;
   assert.equal(table.noteHeld(c), a);
   table.remove(a);
   assert.equal(table.noteHeld(c), null);
   c.connection.heldBytes = 0;
   assert.equal(table.noteHeld(c), null);
-  c.connection.heldBytes = MAX_HELD_INPUT_BYTES;
+  c.connection.heldBytes = MAX_BUFFERED_INPUT_BYTES;
   assert.equal(table.noteHeld(c), c);
 });

@@ -7,16 +7,16 @@ import { test } from 'node:test';
 import { concatBytes, fromHex, toHex, utf8 } from '../../../../core/bytes.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import {
+  CONTROL_TAG,
   decodeGossip,
   decodeOverlayControl,
   encodeGossip,
   encodeOverlayControl,
-  TAG,
 } from '../../../../mesh/control-message.js';
 import { decodeFeatures } from '../../../../mesh/peer/features.js';
 import { FrameCodec } from '../../../../mesh/peer/framing.js';
 import { InputBuffer } from '../../../../mesh/peer/input-buffer.js';
-import { MessageSeal } from '../../../../mesh/peer/legacy/session-crypto.js';
+import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/session-crypto.js';
 import { ConnectionRig } from '../../../sim/world/connection-rig.js';
 import { loadVectors } from '../../../support/vectors.js';
 
@@ -119,7 +119,10 @@ function reencode(transcript: Transcript, side: Side): void {
   const key = transcript.session_key === undefined ? null : fromHex(transcript.session_key);
   const sender = side === 'outbound';
   const codec = new FrameCodec(
-    key && { sealer: new MessageSeal(key, sender), opener: new MessageSeal(key, sender) },
+    key && {
+      sealer: new LegacyMessageCipher(key, sender),
+      opener: new LegacyMessageCipher(key, sender),
+    },
     1 << 20,
   );
   const introBytes = 7 + (key === null ? 1 : 33);
@@ -143,12 +146,12 @@ function reencode(transcript: Transcript, side: Side): void {
 function recode(plaintext: Uint8Array, expected: Message): Uint8Array {
   const tag = plaintext[0]!;
   const payload = plaintext.subarray(1);
-  if (tag === TAG.gossip || tag === TAG.gossipBroadcast) {
+  if (tag === CONTROL_TAG.gossip || tag === CONTROL_TAG.gossipBroadcast) {
     const gossip = decodeGossip(tag, payload);
     assert.equal(gossip.channel, expected.channel);
     return concatBytes(Uint8Array.of(tag), encodeGossip(gossip));
   }
-  if (tag === TAG.overlayControl) {
+  if (tag === CONTROL_TAG.overlayControl) {
     const encoded = encodeOverlayControl(decodeOverlayControl(tag, payload, false)!, false);
     return concatBytes(Uint8Array.of(encoded.tag), encoded.payload);
   }

@@ -8,7 +8,7 @@ import { DecodeError } from '../../../../core/errors.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
   decodeChanges,
-  type EntryNews,
+  type EntryUpdate,
   encodeChanges,
 } from '../../../../mesh/topology/changes-codec.js';
 import { PeerTable } from '../../../../mesh/topology/peer-table.js';
@@ -42,7 +42,7 @@ test('complete entries and deltas survive a round trip, and corrupt input throws
   ];
   const complete = entry(3, { nickname: 'drei €', shortId: null, connections: linkMap(links) });
   const { name } = complete;
-  const updates: EntryNews[] = [
+  const updates: EntryUpdate[] = [
     { kind: 'complete', entry: complete },
     {
       kind: 'changes',
@@ -71,7 +71,7 @@ test('complete entries and deltas survive a round trip, and corrupt input throws
 
 test('skipping known entries does not break the decoding of later entries that refer to them', () => {
   forSeeds(9400, 200, (random) => {
-    const updates = Array.from({ length: 8 }, (_, index): EntryNews => {
+    const updates = Array.from({ length: 8 }, (_, index): EntryUpdate => {
       const links = Array.from({ length: random.below(6) }, () => {
         const remotePeer = 1 + random.below(9);
         const host = random.chance(0.8) ? `10.0.0.${remotePeer}` : `[fd00::${random.below(9)}]`;
@@ -85,7 +85,7 @@ test('skipping known entries does not break the decoding of later entries that r
       const change = { uidMark: 1, version: 9n, since: 7n, sum: 5 };
       return { kind: 'changes', name, ...change, links: [...connections.values()], gone };
     });
-    const nameOf = (one: EntryNews) => (one.kind === 'complete' ? one.entry.name : one.name);
+    const nameOf = (one: EntryUpdate) => (one.kind === 'complete' ? one.entry.name : one.name);
     const known = new Set(updates.map(nameOf).filter(() => random.chance(0.5)));
     const rest = decodeChanges(encodeChanges(updates), ({ name }) => known.has(name));
     const expected = updates.filter((one) => !known.has(nameOf(one)));
@@ -103,16 +103,16 @@ test('a peer either applies a topology delta correctly or requests the complete 
     }
     for (let round = 0; round < 40; round++) {
       for (let i = random.below(4); i >= 0; i--) changeLink(owner, random);
-      owner.noteTold([OWNER], 0);
+      owner.noteAnnounced([OWNER], 0);
       if (random.chance(0.3)) continue;
-      const payload = owner.encodeNews([OWNER], false);
+      const payload = owner.encodeCompact([OWNER], false);
       const { missing } = reader.applyUpdate(payload);
       bytes += payload.length;
       whole += owner.encode([OWNER]).length;
       if (missing.size > 0) {
         asked++;
         assert.deepEqual(missing, new Set([OWNER]));
-        reader.applyUpdate(owner.encodeNews([OWNER], true));
+        reader.applyUpdate(owner.encodeCompact([OWNER], true));
       } else applied++;
       const [there, here] = [owner.self, reader.peers.get(OWNER)];
       assert.deepEqual(comparable([here as typeof there]), comparable([there]));
@@ -128,13 +128,13 @@ test("a topology delta from a peer's previous run is not applied to its current 
     for (let remote = 2; remote < 12; remote++) {
       const remoteTcpAddr = `10.0.0.${remote}:${table === after ? 1 : 2}`;
       table.addConnection({ remotePeer: remote as PeerName, remoteTcpAddr, outbound: true });
-      table.noteTold([OWNER], 0);
+      table.noteAnnounced([OWNER], 0);
     }
   }
-  reader.applyUpdate(after.encodeNews([OWNER], true));
+  reader.applyUpdate(after.encodeCompact([OWNER], true));
   before.removeConnection(5 as PeerName);
-  before.noteTold([OWNER], 0);
-  const { missing, improved } = reader.applyUpdate(before.encodeNews([OWNER], false));
+  before.noteAnnounced([OWNER], 0);
+  const { missing, improved } = reader.applyUpdate(before.encodeCompact([OWNER], false));
   assert.deepEqual([missing.size, improved.size], [1, 0]);
   assert.equal(reader.peers.get(OWNER)?.connections.size, 10);
 });

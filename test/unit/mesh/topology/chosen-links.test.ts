@@ -3,10 +3,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
 import {
-  ChosenLinks,
-  Rings,
+  HashRings,
+  LinkSelector,
   ringNeighbours,
-  UNCHOSEN_MS,
+  UNSELECTED_LINK_GRACE_MS,
 } from '../../../../mesh/topology/chosen-links.js';
 import type { PeerLink } from '../../../../mesh/topology/peer-entry.js';
 import { entry, seededRandom } from '../../../support/topology.js';
@@ -22,7 +22,7 @@ function ringsOf(seed: number): Map<PeerName, Set<PeerName>> {
   const names = Array.from({ length: HOSTS }, (_, i) =>
     i % 2 === 0 ? 0x0242_0000_0000 + i : Math.floor(random.float() * 2 ** 48),
   ) as PeerName[];
-  const rings = new Rings(names);
+  const rings = new HashRings(names);
   return new Map(names.map((name) => [name, rings.neighboursOf(name)]));
 }
 
@@ -64,12 +64,12 @@ test('a hub in a 4,000-host mesh quickly finds the connections that it can close
       return [name, entry(name, { connections })];
     }),
   );
-  const links = new ChosenLinks(
+  const links = new LinkSelector(
     { self: hub, eager: 50, connLimit: 100 },
     { random: seededRandom(1) },
   );
   const before = process.cpuUsage();
-  const ended = [0, UNCHOSEN_MS].map((nowMs) => links.review(peers, () => 50, nowMs));
+  const ended = [0, UNSELECTED_LINK_GRACE_MS].map((nowMs) => links.review(peers, () => 50, nowMs));
   // The other hosts depend on their three hub links, so only the links between hubs are closed.
   assert.deepEqual(ended, [[second], [second, third]]);
   assert.ok(process.cpuUsage(before).user < 600_000);

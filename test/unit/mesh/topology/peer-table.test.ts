@@ -249,12 +249,12 @@ for (const [what, made] of [
       const other = newTopology({ name: 2 as PeerName, uid: 7n });
       const [ownName, ownEntry] = [1 as PeerName, (): unknown => other.peers.get(1 as PeerName)];
       other.applyUpdate(encodeTopology([entry(1, made)]));
-      const told = isShort ? other.encodeNews([ownName], true) : other.encode([ownName]);
+      const told = isShort ? other.encodeCompact([ownName], true) : other.encode([ownName]);
       assert.equal(local.applyUpdate(told).selfChanged, true);
       assert.equal(local.applyUpdate(told).selfChanged, false, 'once is enough');
       for (const target of [2, 3]) {
         local.addConnection(link(target));
-        other.applyUpdate(isShort ? local.encodeNews([ownName], true) : local.encode([ownName]));
+        other.applyUpdate(isShort ? local.encodeCompact([ownName], true) : local.encode([ownName]));
         const seen = ownEntry() as PeerEntry;
         assert.ok(seen.connections.has(target as PeerName), `the link to ${target} is believed`);
       }

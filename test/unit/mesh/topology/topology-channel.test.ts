@@ -42,7 +42,7 @@ test('merging topology updates combines their peers without mutating the inputs'
   const { topology, channel } = setUp();
   const peers = [2, 3, 4].map((name) => entry(name));
   channel.onGossip(encodeTopology(peers), UNKNOWN_PEER, 0);
-  const [a, b, c] = peers.map(({ name }) => channel.news(new Set([name])));
+  const [a, b, c] = peers.map(({ name }) => channel.deltaUpdate(new Set([name])));
   assert.ok(a && b && c);
   const before = [...a.encode()];
   const merged = a.merge(b).merge(c);

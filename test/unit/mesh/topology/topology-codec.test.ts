@@ -4,8 +4,8 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { fromHex, toHex } from '../../../../core/bytes.js';
 import { DecodeError } from '../../../../core/errors.js';
-import { cutValues } from '../../../../core/gob/cut.js';
 import { GobEncoder, gob } from '../../../../core/gob/index.js';
+import { splitGobValues } from '../../../../core/gob/split.js';
 import {
   decodeTopology,
   encodeTopology,
@@ -39,7 +39,7 @@ for (const { name, hex, peers } of loadVectors<GossipVectors>('topology-gossip.j
     );
     assert.deepEqual(comparable(decoded), comparable(expected));
     assert.deepEqual(comparable(decodeTopology(encodeTopology(expected))), comparable(expected));
-    const parts = [...cutValues(fromHex(hex), 1, 2)];
+    const parts = [...splitGobValues(fromHex(hex), 1, 2)];
     assert.equal(parts.length, expected.length);
     assert.deepEqual(comparable(parts.flatMap(decodeTopology)), comparable(expected));
     if (expected.length === 0) assert.equal(encodeTopology(expected).length, 0);

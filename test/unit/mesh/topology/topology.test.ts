@@ -25,7 +25,7 @@ test('an established link is announced to that neighbour immediately and to othe
       broadcast: () => {},
       neighbours: () => {},
       neighbour: (peer) => sent.push(`${peer}`),
-      some: () => sent.push('all'),
+      spreadLimited: () => sent.push('all'),
       compare: () => {},
       fetch: () => {},
     },

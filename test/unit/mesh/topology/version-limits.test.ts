@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../core/peer-name.js';
-import type { Page, Reader } from '../../../../mesh/book/page.js';
-import { MAX_STRANGERS, PeerTable } from '../../../../mesh/topology/peer-table.js';
+import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/record.js';
+import { MAX_KEYLESS_PEERS, PeerTable } from '../../../../mesh/topology/peer-table.js';
 import { encodeTopology } from '../../../../mesh/topology/topology-codec.js';
 import { VersionLimits } from '../../../../mesh/topology/version-limits.js';
 import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
@@ -14,16 +14,16 @@ const LAST = 2n ** 64n - 1n;
 /** Creates the peer tables of two hosts that share a record store. */
 function twoHosts() {
   const withKey = new Set([OWNER, READER]);
-  const readers: Reader<unknown>[] = [];
+  const readers: RecordSubscriber<unknown>[] = [];
   const [owner, reader] = [OWNER, READER].map((self) => {
     const members = new VersionLimits({
       self,
       hasKey: (host) => withKey.has(host),
       onRaised: () => {},
-      book: {
-        follow: (_subject, one) => void readers.push(one as Reader<unknown>),
-        write: (_subject, _number, content) => {
-          for (const one of readers) one.onPages(self, [one.decode(content, {} as Page)]);
+      records: {
+        subscribe: (_subject, one) => void readers.push(one as RecordSubscriber<unknown>),
+        publish: (_subject, _number, content) => {
+          for (const one of readers) one.onRecords(self, [one.decode(content, {} as SignedRecord)]);
         },
       },
     });
@@ -31,7 +31,7 @@ function twoHosts() {
     return new PeerTable({ self: identity }, { random: seededRandom(self), members });
   }) as [PeerTable, PeerTable];
   owner.addConnection(link(READER));
-  const sendOwnEntry = (): void => void reader.applyUpdate(owner.encodeNews([OWNER], true));
+  const sendOwnEntry = (): void => void reader.applyUpdate(owner.encodeCompact([OWNER], true));
   return { owner, reader, withKey, sendOwnEntry };
 }
 
@@ -75,7 +75,7 @@ test('topology entries are limited for peers without a host key but not for memb
   const payload = encodeTopology([forged, ...names.slice(0, 8_500).map((name) => entry(name))]);
   for (let i = 0; i < 2; i++) {
     reader.applyUpdate(payload);
-    assert.equal(reader.peers.size, MAX_STRANGERS + 501);
+    assert.equal(reader.peers.size, MAX_KEYLESS_PEERS + 501);
   }
   assert.ok(names.slice(-500).every((name) => reader.peers.has(name)));
 

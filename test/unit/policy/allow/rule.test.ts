@@ -2,7 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { parseRule, ruleOf, ruleText, showRule } from '../../../../policy/allow/rule.js';
+import {
+  canonicalRuleText,
+  formatAllowRule,
+  parseCanonicalRule,
+  parseRule,
+} from '../../../../policy/allow/rule.js';
 
 const parse = (text: string) => parseRule(...(text.split(' ') as [string, string]), 'weave.local.');
 
@@ -14,8 +19,8 @@ test('normalises each allow rule to a canonical form', () => {
     ['fd00::1 [2001:DB8::5/64]:80/sctp', 'fd00::1/128 -> 2001:db8::/64 sctp/80'],
     ['nobody 2001:db8::1', 'nobody -> 2001:db8::1/128'],
   ] as const) {
-    assert.equal(showRule(parse(typed)), shown);
-    assert.deepEqual(ruleOf(ruleText(parse(typed))), parse(typed));
+    assert.equal(formatAllowRule(parse(typed)), shown);
+    assert.deepEqual(parseCanonicalRule(canonicalRuleText(parse(typed))), parse(typed));
   }
 });
 
@@ -47,7 +52,7 @@ test('every valid allow rule survives a round trip through its wire format', () 
           return null;
         }
       })();
-      if (rule !== null) assert.deepEqual(ruleOf(ruleText(rule)), rule);
+      if (rule !== null) assert.deepEqual(parseCanonicalRule(canonicalRuleText(rule)), rule);
     }),
     { numRuns: 20_000, seed: 53 },
   );

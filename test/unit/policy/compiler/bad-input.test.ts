@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { parseCidr } from '../../../../core/ip.js';
-import { Cluster } from '../../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../../policy/compiler/cluster.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 
 const policy = (spec: object) => parsePolicy({ metadata: { name: 'p', namespace: 'x' }, spec });
@@ -81,7 +81,7 @@ test('the parsers return an object or an error for any input', () => {
 });
 
 test('a late delete event for an old pod does not remove a new pod with the same name', () => {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   const pod = (uid: string) => {
     const parsed = parsePod({ metadata: { name: 'p', namespace: 'x', uid } });
     assert.ok(parsed.ok);

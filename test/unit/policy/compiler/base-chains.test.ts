@@ -5,22 +5,22 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
-import { Cluster } from '../../../../policy/compiler/cluster.js';
-import { compile } from '../../../../policy/compiler/compiler.js';
-import { passes } from '../../../../policy/compiler/model.js';
+import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { compileNodeRuleset } from '../../../../policy/compiler/compiler.js';
+import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 import {
   fixedChains,
   HOOK_PRIORITY,
-  renderAll,
-  renderChange,
+  renderRuleset,
+  renderRulesetChange,
 } from '../../../../policy/compiler/render.js';
-import { startRuleset } from '../../../../policy/compiler/ruleset.js';
+import { startupRuleset } from '../../../../policy/compiler/ruleset.js';
 
 const NODE = 'n1';
 
-function cluster(namespaces: number): Cluster {
-  const all = new Cluster();
+function cluster(namespaces: number): ClusterState {
+  const all = new ClusterState();
   const put = (raw: object, index: number): void => {
     const pod = parsePod(raw);
     assert.ok(pod.ok, `${index}`);
@@ -53,17 +53,17 @@ function cluster(namespaces: number): Cluster {
 }
 
 test('a selector that matches 3,000 namespaces uses the same chains as one that matches a single namespace', () => {
-  const many = compile(cluster(3000), NODE, { allowMulticast: true });
+  const many = compileNodeRuleset(cluster(3000), NODE, { allowMulticast: true });
   const attempt = { to: parseIp('10.40.0.0'), protocol: 'TCP', port: 80 } as const;
-  assert.ok(passes(many, 'ingress', { ...attempt, from: parseIp('10.40.11.183') }));
-  assert.ok(!passes(many, 'ingress', { ...attempt, from: parseIp('10.41.0.1') }));
-  const few = compile(cluster(1), NODE, { allowMulticast: true });
+  assert.ok(isConnectionAllowed(many, 'ingress', { ...attempt, from: parseIp('10.40.11.183') }));
+  assert.ok(!isConnectionAllowed(many, 'ingress', { ...attempt, from: parseIp('10.41.0.1') }));
+  const few = compileNodeRuleset(cluster(1), NODE, { allowMulticast: true });
   assert.deepEqual([...many.chains.keys()], [...few.chains.keys()]);
 });
 
 test('multicast bypasses network policies only when allowMulticast is set', () => {
   const rules = (allowMulticast: boolean): readonly string[] =>
-    fixedChains(startRuleset({ bridge: 'weave', allowMulticast })).forward;
+    fixedChains(startupRuleset({ bridge: 'weave', allowMulticast })).forward;
   const accepts = ['ip daddr 224.0.0.0/4 accept', 'ip6 daddr ff00::/8 accept'];
   const allowed = rules(true);
   for (const accept of accepts) {
@@ -79,27 +79,30 @@ test('network policies are evaluated after Service DNAT and before the standard 
 
 test('installs the netfilter hooks only while at least one pod is isolated', () => {
   const content = cluster(1);
-  const isolated = compile(content, NODE, { allowMulticast: true });
+  const isolated = compileNodeRuleset(content, NODE, { allowMulticast: true });
   content.delete('policies', { namespace: 'ns-0', name: 'team', uid: '' });
-  const open = compile(content, NODE, { allowMulticast: true });
+  const open = compileNodeRuleset(content, NODE, { allowMulticast: true });
   const hooks = (script: string): string[] =>
     [...script.matchAll(/^add chain inet weave-npc (\w+) \{/gm)].map(([, name = '']) => name);
-  assert.deepEqual(hooks(renderAll(open)), []);
-  assert.deepEqual(hooks(renderAll(isolated)), ['forward']);
-  assert.deepEqual(hooks(renderChange(open, isolated)), ['forward']);
-  assert.match(renderChange(isolated, open), /delete chain inet weave-npc forward\nadd chain/);
+  assert.deepEqual(hooks(renderRuleset(open)), []);
+  assert.deepEqual(hooks(renderRuleset(isolated)), ['forward']);
+  assert.deepEqual(hooks(renderRulesetChange(open, isolated)), ['forward']);
+  assert.match(
+    renderRulesetChange(isolated, open),
+    /delete chain inet weave-npc forward\nadd chain/,
+  );
   // IPVS can be enabled or disabled at any time when kube-proxy is reconfigured.
   const [withIpvs, idle] = [isolated, open].map((ruleset) => ({
     ...ruleset,
     ownPackets: 'addresses' as const,
   }));
-  assert.deepEqual(hooks(renderChange(isolated, withIpvs)), ['forward', 'output']);
-  assert.deepEqual(hooks(renderChange(idle, withIpvs)), ['forward', 'output']);
-  assert.deepEqual(hooks(renderChange(withIpvs, idle)), []);
-  assert.deepEqual(hooks(renderChange(withIpvs, isolated)), ['forward']);
+  assert.deepEqual(hooks(renderRulesetChange(isolated, withIpvs)), ['forward', 'output']);
+  assert.deepEqual(hooks(renderRulesetChange(idle, withIpvs)), ['forward', 'output']);
+  assert.deepEqual(hooks(renderRulesetChange(withIpvs, idle)), []);
+  assert.deepEqual(hooks(renderRulesetChange(withIpvs, isolated)), ['forward']);
   // The kernel only tracks connections while some rule uses conntrack.
   assert.match(
-    renderAll(open),
+    renderRuleset(open),
     /add rule inet weave-npc forward ct state established,related accept/,
   );
 });

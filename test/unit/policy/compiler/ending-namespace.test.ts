@@ -5,12 +5,17 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
-import { Cluster } from '../../../../policy/compiler/cluster.js';
-import { compile } from '../../../../policy/compiler/compiler.js';
+import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { compileNodeRuleset } from '../../../../policy/compiler/compiler.js';
 import { parseNamespace, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
 
-function put(cluster: Cluster, uid: string, isEnding: boolean, resourceVersion = '1'): void {
-  const deletionTimestamp = isEnding ? { deletionTimestamp: '2026-12-20T10:00:00Z' } : {};
+function put(
+  cluster: ClusterState,
+  uid: string,
+  isTerminating: boolean,
+  resourceVersion = '1',
+): void {
+  const deletionTimestamp = isTerminating ? { deletionTimestamp: '2026-12-20T10:00:00Z' } : {};
   const metadata = { name: 'x', uid, resourceVersion, ...deletionTimestamp };
   const namespace = parseNamespace({ metadata });
   assert.ok(namespace.ok);
@@ -26,8 +31,8 @@ function policy(uid: string) {
   return parsed.value;
 }
 
-function clusterWithPod(): Cluster {
-  const cluster = new Cluster();
+function clusterWithPod(): ClusterState {
+  const cluster = new ClusterState();
   put(cluster, 'first', false);
   const pod = parsePod({
     metadata: { name: 'a', namespace: 'x', uid: 'a' },
@@ -40,8 +45,8 @@ function clusterWithPod(): Cluster {
   return cluster;
 }
 
-const isIsolated = (cluster: Cluster): boolean =>
-  compile(cluster, 'n1', { allowMulticast: true }).ingress.has(parseIp('10.0.0.1'));
+const isIsolated = (cluster: ClusterState): boolean =>
+  compileNodeRuleset(cluster, 'n1', { allowMulticast: true }).ingress.has(parseIp('10.0.0.1'));
 
 test('keeps enforcing the policies of a terminating namespace until the namespace is deleted', () => {
   const cluster = clusterWithPod();

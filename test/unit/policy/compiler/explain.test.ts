@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, parseIp } from '../../../../core/ip.js';
-import { explain } from '../../../../policy/compiler/explain.js';
+import { explainConnection } from '../../../../policy/compiler/explain.js';
 import type { Protocol } from '../../../../policy/compiler/objects.js';
 import { clusterOf, policyCases } from '../../../support/policies/model/clusters.js';
 
@@ -19,7 +19,7 @@ test('policy explanations give the expected verdict for every test vector', () =
       for (const [from, row] of Object.entries(rows)) {
         for (const [to, allowed] of Object.entries(row)) {
           const attempt = { from: ipOf(from), to: ipOf(to), protocol, port: Number(port) };
-          const explanation = explain(cluster, attempt);
+          const explanation = explainConnection(cluster, attempt);
           assert.equal(explanation.allowed, allowed, `${one.id} ${probe} ${from} > ${to}`);
           count += 1;
         }
@@ -34,7 +34,7 @@ test('the explanation of a denial names the policy that isolates the pod', () =>
   assert.ok(one !== undefined);
   const cluster = clusterOf(one, () => 'n1');
   const [from, to] = [parseIp('10.32.1.1'), parseIp('10.32.2.1')];
-  assert.deepEqual(explain(cluster, { from, to, protocol: 'TCP', port: 80 }).lines, [
+  assert.deepEqual(explainConnection(cluster, { from, to, protocol: 'TCP', port: 80 }).lines, [
     'x/a (10.32.1.1) to y/a (10.32.2.1), TCP port 80',
     'egress: policy x/deny isolates the pod and has no matching rule',
     'egress: dropped',

@@ -5,18 +5,23 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr, parseIp } from '../../../../core/ip.js';
-import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../kubernetes/client/bridge-address.js';
-import { Cluster } from '../../../../policy/compiler/cluster.js';
-import { Compiler } from '../../../../policy/compiler/compiler.js';
-import { passes } from '../../../../policy/compiler/model.js';
+import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
+import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
 import { parseNode, parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
-import { renderChange } from '../../../../policy/compiler/render.js';
-import { dropReasons, explainByNames } from '../../../../policy/network-policy/verdicts.js';
+import { renderRulesetChange } from '../../../../policy/compiler/render.js';
+import { explainByNames, explainDrop } from '../../../../policy/network-policy/verdicts.js';
 
-const twins = new Ipv6Twins(parseCidr('fd00::/96'));
+const twins = new Ipv6Mapping(parseCidr('fd00::/96'));
 
-const putNode = (cluster: Cluster, name: string, address: string, bridge?: string): boolean => {
+const putNode = (
+  cluster: ClusterState,
+  name: string,
+  address: string,
+  bridge?: string,
+): boolean => {
   const annotations = bridge === undefined ? {} : { [BRIDGE_ADDRESS_ANNOTATION]: bridge };
   const addresses = [
     { type: 'Hostname', address: name },
@@ -27,8 +32,8 @@ const putNode = (cluster: Cluster, name: string, address: string, bridge?: strin
   return cluster.set('nodes', parsed.value);
 };
 
-function clusterWith(ipBlock: object): Cluster {
-  const cluster = new Cluster();
+function clusterWith(ipBlock: object): ClusterState {
+  const cluster = new ClusterState();
   const pod = parsePod({
     metadata: { namespace: 'x', name: 'web' },
     spec: { nodeName: 'n1' },
@@ -48,17 +53,22 @@ const attempt = { to: parseIp('10.32.5.5'), protocol: 'TCP', port: 80 } as const
 
 test("an ipBlock that contains a node's address also allows its bridge address", () => {
   const cluster = clusterWith({ cidr: '192.0.2.0/24', except: ['192.0.2.128/25'] });
-  const compiler = new Compiler(cluster, 'n1', { allowMulticast: true });
+  const compiler = new PolicyCompiler(cluster, 'n1', { allowMulticast: true });
   const before = compiler.compile();
   putNode(cluster, 'n1', '192.0.2.1', '10.32.0.1');
   putNode(cluster, 'n2', '192.0.2.2');
   putNode(cluster, 'n3', '192.0.2.130', '10.40.0.1');
-  assert.ok(!passes(compiler.compile(), 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
+  assert.ok(
+    !isConnectionAllowed(compiler.compile(), 'ingress', { ...attempt, from: parseIp('10.36.0.1') }),
+  );
   putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1');
   const after = compiler.compile();
-  assert.ok(passes(after, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
-  assert.ok(!passes(after, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
-  assert.match(renderChange(before, after), /add element .* nodes4-\w+ \{ 10.32.0.1, 10.36.0.1 \}/);
+  assert.ok(isConnectionAllowed(after, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
+  assert.ok(!isConnectionAllowed(after, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
+  assert.match(
+    renderRulesetChange(before, after),
+    /add element .* nodes4-\w+ \{ 10.32.0.1, 10.36.0.1 \}/,
+  );
   // A periodic node status update is not a change.
   assert.equal(putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1'), false);
 
@@ -71,25 +81,25 @@ test("an ipBlock that contains a node's address also allows its bridge address",
     'n1 hosts x/web, so it can always reach that pod',
   ]);
   const flow = { source: '10.40.0.1', destination: '10.32.5.5' } as never;
-  assert.equal(dropReasons(cluster, flow, 'ingress').from, 'n3');
+  assert.equal(explainDrop(cluster, flow, 'ingress').from, 'n3');
 });
 
 test('denies a node listed in an ipBlock exception, even if the block contains its bridge address', () => {
   const cluster = clusterWith({ cidr: '0.0.0.0/0', except: ['192.0.2.2/32'] });
   putNode(cluster, 'n2', '192.0.2.2', '10.36.0.1');
   putNode(cluster, 'n3', '192.0.2.3', '10.40.0.1');
-  const rules = new Compiler(cluster, 'n1', { allowMulticast: true }).compile();
-  assert.ok(!passes(rules, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
-  assert.ok(passes(rules, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
+  const rules = new PolicyCompiler(cluster, 'n1', { allowMulticast: true }).compile();
+  assert.ok(!isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp('10.36.0.1') }));
+  assert.ok(isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp('10.40.0.1') }));
 });
 
 test('an IPv6 ipBlock matches a node by its IPv6 bridge address', () => {
   const cluster = clusterWith({ cidr: '2001:db8::/64', except: ['2001:db8::3/128'] });
   putNode(cluster, 'n2', '2001:db8::2', '10.36.0.1');
   putNode(cluster, 'n3', '2001:db8::3', '10.40.0.1');
-  const rules = new Compiler(cluster, 'n1', { allowMulticast: true }).compile();
+  const rules = new PolicyCompiler(cluster, 'n1', { allowMulticast: true }).compile();
   const admits = (from: string, to: string): boolean =>
-    passes(rules, 'ingress', { ...attempt, from: parseIp(from), to: parseIp(to) });
+    isConnectionAllowed(rules, 'ingress', { ...attempt, from: parseIp(from), to: parseIp(to) });
   assert.ok(admits('fd00::a24:1', 'fd00::a20:505'));
   assert.ok(!admits('fd00::a28:1', 'fd00::a20:505'), 'an exception');
   assert.ok(!admits('10.36.0.1', '10.32.5.5'), 'the block has no IPv4 addresses');

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { rulesOf } from '../../../../policy/compiler/policy-rules.js';
+import { compilePolicyRule } from '../../../../policy/compiler/policy-rules.js';
 
 const portRange = fc
   .tuple(fc.integer({ min: 1, max: 20 }), fc.nat(10))
@@ -14,7 +14,7 @@ const expand = (first: number, last: number): number[] =>
 test('merges nested, overlapping and adjacent port ranges without gaining or losing a port', () => {
   fc.assert(
     fc.property(fc.array(portRange, { minLength: 1, maxLength: 5 }), (ports) => {
-      const rules = rulesOf('default', { peers: null, ports }, new Map());
+      const rules = compilePolicyRule('default', { peers: null, ports }, new Map());
       const compiled = rules.flatMap((rule) => rule.ports ?? []).flatMap(([a, b]) => expand(a, b));
       const requested = new Set(ports.flatMap(({ port, endPort }) => expand(port, endPort)));
       assert.deepEqual(

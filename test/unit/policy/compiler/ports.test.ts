@@ -5,15 +5,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
-import { Cluster } from '../../../../policy/compiler/cluster.js';
-import { Compiler } from '../../../../policy/compiler/compiler.js';
+import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { PolicyCompiler } from '../../../../policy/compiler/compiler.js';
 import type { PodPort } from '../../../../policy/compiler/objects.js';
 import { parsePod, parsePolicy } from '../../../../policy/compiler/parse.js';
-import { renderAll } from '../../../../policy/compiler/render.js';
+import { renderRuleset } from '../../../../policy/compiler/render.js';
 
 const NODE = 'n1';
 
-function addPod(cluster: Cluster, name: string, ip: string, more: object = {}): void {
+function addPod(cluster: ClusterState, name: string, ip: string, more: object = {}): void {
   const parsed = parsePod({
     metadata: { name, namespace: 'x', uid: `uid-${name}`, labels: { app: name }, ...more },
     spec: { nodeName: NODE },
@@ -23,7 +23,7 @@ function addPod(cluster: Cluster, name: string, ip: string, more: object = {}): 
   cluster.set('pods', parsed.value);
 }
 
-function addPolicy(cluster: Cluster, app: string, spec: object): void {
+function addPolicy(cluster: ClusterState, app: string, spec: object): void {
   const parsed = parsePolicy({
     metadata: { name: app, namespace: 'x' },
     spec: { podSelector: { matchLabels: { app } }, ...spec },
@@ -40,11 +40,11 @@ const port = (name: string, pod: string, address: string, isClosed = false): Pod
   linkLocal: parseIp(`fe80::${name.slice(-1)}`),
 });
 
-const addressesOf = (cluster: Cluster, name: string): readonly string[] =>
+const addressesOf = (cluster: ClusterState, name: string): readonly string[] =>
   cluster.pods.get(`x/${name}`)?.addresses ?? [];
 
 test('a pod gets the address of its bridge port before the API server reports it', () => {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   addPod(cluster, 'a', '');
   cluster.setPorts([port('p1', 'uid-a', '10.0.0.1', true)]);
   assert.deepEqual(addressesOf(cluster, 'a'), ['10.0.0.1']);
@@ -55,7 +55,7 @@ test('a pod gets the address of its bridge port before the API server reports it
 });
 
 test('a reused address belongs to the pod whose bridge port has it, not to the previous pod', () => {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   addPod(cluster, 'old', '10.0.0.1');
   addPod(cluster, 'new', '');
   cluster.setPorts([port('p1', 'uid-new', '10.0.0.1')]);
@@ -64,7 +64,7 @@ test('a reused address belongs to the pod whose bridge port has it, not to the p
 });
 
 test("matches bridge ports to pods by name, by address, or by a static pod's config hash", () => {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   addPod(cluster, 'named', '');
   addPod(cluster, 'old', '10.0.0.2');
   addPod(cluster, 'static', '', { annotations: { 'kubernetes.io/config.mirror': 'hash' } });
@@ -79,7 +79,7 @@ test("matches bridge ports to pods by name, by address, or by a static pod's con
 });
 
 test('a pod cannot impersonate another pod with a forged mirror annotation', () => {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   const victim = '0f1e2d3c-4b5a-4697-8877-665544332211';
   const annotations = { 'kubernetes.io/config.mirror': victim };
   addPod(cluster, 'evil', '', { annotations });
@@ -92,8 +92,8 @@ test('a pod cannot impersonate another pod with a forged mirror annotation', () 
 });
 
 test('filters by bridge port only for pods whose policies can deny traffic', () => {
-  const cluster = new Cluster();
-  const compiler = new Compiler(cluster, NODE, { allowMulticast: false });
+  const cluster = new ClusterState();
+  const compiler = new PolicyCompiler(cluster, NODE, { allowMulticast: false });
   assert.equal(compiler.compile().ports, null, 'no ports are filed');
   for (const name of ['free', 'open', 'shut']) addPod(cluster, name, '');
   cluster.setPorts([
@@ -112,8 +112,8 @@ test('filters by bridge port only for pods whose policies can deny traffic', () 
 });
 
 test('opens a closed bridge port once its pod is known to the ruleset', () => {
-  const cluster = new Cluster();
-  const compiler = new Compiler(cluster, NODE, { allowMulticast: false });
+  const cluster = new ClusterState();
+  const compiler = new PolicyCompiler(cluster, NODE, { allowMulticast: false });
   addPod(cluster, 'known', '');
   const closed = [port('p1', 'uid-known', '10.0.0.1', true), port('p2', 'uid-?', '10.0.0.2', true)];
   cluster.setPorts(closed);
@@ -125,13 +125,13 @@ test('opens a closed bridge port once its pod is known to the ruleset', () => {
 });
 
 /** Returns the IPv4 addresses that are isolated for ingress. */
-const isolated = (cluster: Cluster): readonly string[] =>
-  [...new Compiler(cluster, NODE, { allowMulticast: false }).compile().ingress.keys()]
+const isolated = (cluster: ClusterState): readonly string[] =>
+  [...new PolicyCompiler(cluster, NODE, { allowMulticast: false }).compile().ingress.keys()]
     .filter((address) => !address.includes(':'))
     .sort();
 
 test('a pod keeps its policies while its bridge port exists, even after it fails or is deleted', () => {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   addPolicy(cluster, 'a', { policyTypes: ['Ingress'] });
   addPod(cluster, 'a', '10.0.0.1');
   const old = port('p1', 'uid-a', '10.0.0.1');
@@ -160,7 +160,7 @@ test('a pod keeps its policies while its bridge port exists, even after it fails
 });
 
 test('after a restart, isolates running pods that no longer exist in the API', () => {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   addPod(cluster, 'a', '10.0.0.1');
   const ports = [
     port('p1', 'uid-a', '10.0.0.1'),
@@ -171,9 +171,9 @@ test('after a restart, isolates running pods that no longer exist in the API', (
   ];
   cluster.setPorts(ports);
   assert.deepEqual(isolated(cluster), ['10.0.0.2']);
-  const ruleset = new Compiler(cluster, NODE, { allowMulticast: false }).compile();
+  const ruleset = new PolicyCompiler(cluster, NODE, { allowMulticast: false }).compile();
   assert.deepEqual([...(ruleset.ports?.isolated.egress ?? [])], ['"p2"']);
-  assert.doesNotMatch(renderAll(ruleset), /undefined/);
+  assert.doesNotMatch(renderRuleset(ruleset), /undefined/);
   // During an upgrade, a second controller runs briefly and may open a new pod's port first.
   cluster.setPorts([...ports, port('p4', 'uid-new', '10.0.0.4')]);
   assert.deepEqual(isolated(cluster), ['10.0.0.2']);

@@ -6,27 +6,31 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { parseIp } from '../../../../core/ip.js';
-import { Cluster } from '../../../../policy/compiler/cluster.js';
-import { Compiler, compile } from '../../../../policy/compiler/compiler.js';
-import { explain } from '../../../../policy/compiler/explain.js';
-import { type Attempt, passes } from '../../../../policy/compiler/model.js';
+import { ClusterState } from '../../../../policy/compiler/cluster.js';
+import { compileNodeRuleset, PolicyCompiler } from '../../../../policy/compiler/compiler.js';
+import { explainConnection } from '../../../../policy/compiler/explain.js';
+import { type ConnectionAttempt, isConnectionAllowed } from '../../../../policy/compiler/model.js';
 import { parsePod } from '../../../../policy/compiler/parse.js';
 import {
+  type AddressPlan,
+  arbitraryClusterModel,
   clusterFor,
-  type Places,
   PORTS,
   PROTOCOLS,
-  worldOf,
 } from '../../../support/policies/model/clusters.js';
-import { allowed, NAMESPACES, type World } from '../../../support/policies/model/specification.js';
+import {
+  allowed,
+  type ClusterModel,
+  NAMESPACES,
+} from '../../../support/policies/model/specification.js';
 import { searchSize } from '../../../support/thoroughness.js';
 
-const IPV4: Places = {
+const IPV4: AddressPlan = {
   ips: Array.from({ length: 8 }, (_, index) => [`10.1.0.${index + 1}`]),
   ranges: ['0.0.0.0/0', '10.0.0.0/8', '10.1.0.0/24', '10.1.0.0/29', '10.1.0.4/30'],
   fewestPods: 2,
 };
-const IPV6: Places = {
+const IPV6: AddressPlan = {
   ips: Array.from({ length: 6 }, (_, index) => [`fd00::1:${index + 1}`]),
   ranges: ['0.0.0.0/0', '::/0', 'fd00::/8', 'fd00::1:0/125', 'fd00::1:4/126'],
   fewestPods: 2,
@@ -34,9 +38,10 @@ const IPV6: Places = {
 const OUTSIDE = { 4: ['10.1.0.200', '192.0.2.1'], 6: ['fd00::1:200', '2001::1'] };
 const NODES = ['n0', 'n1'];
 
-const clusterOf = (world: World): Cluster => clusterFor(world, (index) => `n${index % 2}`);
+const clusterOf = (world: ClusterModel): ClusterState =>
+  clusterFor(world, (index) => `n${index % 2}`);
 
-function attemptsOf(world: World, outside: readonly string[]): Attempt[] {
+function attemptsOf(world: ClusterModel, outside: readonly string[]): ConnectionAttempt[] {
   const addresses = [...world.pods.flatMap(({ ips }) => ips), ...outside].map(parseIp);
   return addresses.flatMap((from) =>
     addresses.flatMap((to) =>
@@ -45,16 +50,18 @@ function attemptsOf(world: World, outside: readonly string[]): Attempt[] {
   );
 }
 
-const formatAttempt = ({ from, to, protocol, port }: Attempt): string =>
+const formatAttempt = ({ from, to, protocol, port }: ConnectionAttempt): string =>
   `${from} > ${to} ${protocol}/${port}`;
 
-function checkWorld(world: World, outside: readonly string[]): void {
+function checkWorld(world: ClusterModel, outside: readonly string[]): void {
   const cluster = clusterOf(world);
   const options = { allowMulticast: true };
-  const nodes = NODES.map((node) => compile(cluster, node, options));
+  const nodes = NODES.map((node) => compileNodeRuleset(cluster, node, options));
   for (const attempt of attemptsOf(world, outside)) {
     const actual = nodes.every(
-      (node) => passes(node, 'egress', attempt) && passes(node, 'ingress', attempt),
+      (node) =>
+        isConnectionAllowed(node, 'egress', attempt) &&
+        isConnectionAllowed(node, 'ingress', attempt),
     );
     assert.equal(actual, allowed(world, attempt), formatAttempt(attempt));
   }
@@ -62,26 +69,26 @@ function checkWorld(world: World, outside: readonly string[]): void {
 
 test('random IPv4 policies allow exactly the traffic that the specification allows', () => {
   fc.assert(
-    fc.property(worldOf(IPV4), (world) => checkWorld(world, OUTSIDE[4])),
+    fc.property(arbitraryClusterModel(IPV4), (world) => checkWorld(world, OUTSIDE[4])),
     { numRuns: searchSize(75, 300) },
   );
 });
 
 test('random IPv6 policies allow exactly the traffic that the specification allows', () => {
   fc.assert(
-    fc.property(worldOf(IPV6), (world) => checkWorld(world, OUTSIDE[6])),
+    fc.property(arbitraryClusterModel(IPV6), (world) => checkWorld(world, OUTSIDE[6])),
     { numRuns: searchSize(37, 150) },
   );
 });
 
 test('explanations of random policies give the same verdict as the specification', () => {
   fc.assert(
-    fc.property(worldOf(IPV4), fc.nat(), (world, pick) => {
+    fc.property(arbitraryClusterModel(IPV4), fc.nat(), (world, pick) => {
       const attempts = attemptsOf(world, OUTSIDE[4]).filter(({ from, to }) => from !== to);
       for (let at = pick % 37; at < attempts.length; at += 37) {
         const attempt = attempts[at];
         if (attempt === undefined) continue;
-        const { allowed: verdict, lines } = explain(clusterOf(world), attempt);
+        const { allowed: verdict, lines } = explainConnection(clusterOf(world), attempt);
         assert.equal(
           verdict,
           allowed(world, attempt),
@@ -94,7 +101,7 @@ test('explanations of random policies give the same verdict as the specification
 });
 
 /** Updates `cluster` to match `next` one object at a time, as watch events would. */
-function applyChanges(cluster: Cluster, next: Cluster): void {
+function applyChanges(cluster: ClusterState, next: ClusterState): void {
   for (const kind of ['pods', 'policies', 'namespaces'] as const) {
     for (const [key, object] of cluster[kind]) {
       if (!next[kind].has(key)) cluster.delete(kind, object);
@@ -108,12 +115,12 @@ function applyChanges(cluster: Cluster, next: Cluster): void {
 test('incremental compilation gives the same ruleset as a full compilation', () => {
   const options = { allowMulticast: true };
   fc.assert(
-    fc.property(fc.array(worldOf(IPV4), { minLength: 2, maxLength: 5 }), (worlds) => {
-      const cluster = new Cluster();
-      const compiler = new Compiler(cluster, 'n0', options);
+    fc.property(fc.array(arbitraryClusterModel(IPV4), { minLength: 2, maxLength: 5 }), (worlds) => {
+      const cluster = new ClusterState();
+      const compiler = new PolicyCompiler(cluster, 'n0', options);
       for (const random of worlds) {
         applyChanges(cluster, clusterOf(random));
-        assert.deepEqual(compiler.compile(), compile(clusterOf(random), 'n0', options));
+        assert.deepEqual(compiler.compile(), compileNodeRuleset(clusterOf(random), 'n0', options));
       }
       // Then change one pod at a time, to exercise incremental updates within a namespace.
       const pods = [...cluster.pods.values()];
@@ -121,7 +128,7 @@ test('incremental compilation gives the same ruleset as a full compilation', () 
         const { labels, addresses } = pods[(at + 1) % pods.length] ?? pod;
         if (at % 3 === 0) cluster.delete('pods', pod);
         else cluster.set('pods', at % 3 === 1 ? { ...pod, labels } : { ...pod, addresses });
-        assert.deepEqual(compiler.compile(), compile(cluster, 'n0', options));
+        assert.deepEqual(compiler.compile(), compileNodeRuleset(cluster, 'n0', options));
       }
     }),
     { numRuns: searchSize(50, 200) },
@@ -145,7 +152,7 @@ test('incremental compilation reuses the sets and chains that a change does not 
   }));
   const cluster = clusterOf({ namespaceLabels: [{}, {}, {}], pods: [], policies });
   cluster.set('pods', parsed('p', 'a'));
-  const compiler = new Compiler(cluster, 'n0', { allowMulticast: true });
+  const compiler = new PolicyCompiler(cluster, 'n0', { allowMulticast: true });
   const before = compiler.compile();
   cluster.set('pods', parsed('q', 'b'));
   const after = compiler.compile();

@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { compile } from '../../../../policy/compiler/compiler.js';
-import { passes } from '../../../../policy/compiler/model.js';
+import { compileNodeRuleset } from '../../../../policy/compiler/compiler.js';
+import { isConnectionAllowed } from '../../../../policy/compiler/model.js';
 import type { Pod } from '../../../../policy/compiler/objects.js';
 import { placements, policyCases, statesOf } from '../../../support/policies/model/clusters.js';
 
@@ -16,13 +16,16 @@ for (const [placement, nodeOf] of placements) {
       if (one.group === 'host' && placement !== 'one node') continue;
       for (const { cluster, trips, title } of statesOf(one, nodeOf)) {
         const rulesets = new Map(
-          ['n1', 'n2'].map((node) => [node, compile(cluster, node, { allowMulticast: true })]),
+          ['n1', 'n2'].map((node) => [
+            node,
+            compileNodeRuleset(cluster, node, { allowMulticast: true }),
+          ]),
         );
         for (const { source, target, expected, ...attempt } of trips) {
           const [from, to] = [cluster.pods.get(source), cluster.pods.get(target)];
           const isAllowed = (direction: 'ingress' | 'egress', pod: Pod | undefined): boolean => {
             const ruleset = rulesets.get(pod?.node ?? '');
-            return ruleset === undefined || passes(ruleset, direction, attempt);
+            return ruleset === undefined || isConnectionAllowed(ruleset, direction, attempt);
           };
           // Traffic from a pod to itself, or between a pod and its own node, does not traverse
           // the forward hook.

@@ -4,32 +4,32 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { Reflector } from '../../../../kubernetes/client/reflector.js';
 import {
   connectedCondition,
-  refusedCondition,
+  notConnectedCondition,
 } from '../../../../kubernetes/client/second-network-annotation.js';
-import { Cluster } from '../../../../policy/compiler/cluster.js';
+import { ClusterState } from '../../../../policy/compiler/cluster.js';
 import { parsePod } from '../../../../policy/compiler/parse.js';
 import {
   CLUSTER_NETWORK,
   SECOND_NETWORK,
 } from '../../../../policy/network-policy/cluster-sources.js';
 import { NpcCounters } from '../../../../policy/network-policy/counters.js';
-import { Intake } from '../../../../policy/network-policy/intake.js';
+import { ClusterObjectIntake } from '../../../../policy/network-policy/intake.js';
 import { testEnv } from '../../../support/env.js';
 
 test('strips pod fields that policies do not need while listing pods', () => {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   const deps = {
     sources: CLUSTER_NETWORK,
     cluster,
-    twins: new Ipv6Twins(null),
+    twins: new Ipv6Mapping(null),
     counters: new NpcCounters(),
     env: testEnv(),
   };
-  const intake = new Intake({ ...deps, onChange: () => {} });
+  const intake = new ClusterObjectIntake({ ...deps, onChange: () => {} });
   const sink = intake.sink('pods');
   const kept: unknown[] = [];
   const replaceAll = (pods: readonly unknown[]): void => {
@@ -57,13 +57,13 @@ test('strips pod fields that policies do not need while listing pods', () => {
 });
 
 test('on the secondary network, takes pod addresses from the status and selects policies by the policy-for annotation', () => {
-  const cluster = new Cluster();
+  const cluster = new ClusterState();
   const deps = {
     cluster,
     counters: new NpcCounters(),
-    twins: new Ipv6Twins(null),
+    twins: new Ipv6Mapping(null),
   };
-  const intake = new Intake({
+  const intake = new ClusterObjectIntake({
     ...deps,
     sources: SECOND_NETWORK,
     env: testEnv(),
@@ -88,7 +88,7 @@ test('on the secondary network, takes pod addresses from the status and selects 
       pod('with', [ready, connected]),
       pod('without', [ready]),
       pod('thief', [ready], '198.18.0.7'),
-      pod('refused', [refusedCondition('198.18.0.7')]),
+      pod('refused', [notConnectedCondition('198.18.0.7')]),
     ]);
   const addresses = [...cluster.pods.values()].map((one) => [one.name, one.addresses.join()]);
   assert.deepEqual(Object.fromEntries(addresses), {

@@ -50,7 +50,7 @@ test('exports the Weave Net 2 policy metrics alongside the new ones', async () =
     'weavenpc_policy_enforcement_errors 9',
     'weavenpc_enforcing 1',
     'weavenpc_objects{kind="policies"} 4',
-    'weavenpc_object_problems{kind="policies",code="selector-invalid"} 1',
+    'weavenpc_invalid_objects{kind="policies",code="selector-invalid"} 1',
     'weavenpc_transactions_total{kind="change"} 7',
     'weavenpc_repairs_total 2',
     'weavenpc_enforcement_delay_seconds_bucket{le="0.025"} 3',

@@ -1,7 +1,7 @@
 /** Tests that the policy service cleans up kernel state from a previous run when it starts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { DELETE_FRAME_TABLE } from '../../../../policy/compiler/frame-rules.js';
 import {
   type PolicyHost,
@@ -22,7 +22,7 @@ test('deletes leftover per-port rules at startup if bridge ports are no longer t
     };
     const host = {
       network: { filter, portSecurity: { ports: () => ports } },
-      hostModules: { sysctl: { read: () => null }, netns: {} },
+      hostDeps: { sysctl: { read: () => null }, netns: {} },
     };
     const service = new PolicyService(
       {
@@ -31,7 +31,7 @@ test('deletes leftover per-port rules at startup if bridge ports are no longer t
         bridge: 'weave',
         allowMulticast: false,
         isSecond: false,
-        twins: new Ipv6Twins(null),
+        twins: new Ipv6Mapping(null),
       },
       { env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }) },
     );

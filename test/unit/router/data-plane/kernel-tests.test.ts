@@ -19,10 +19,10 @@ test('a passed kernel self-test is cached only for the current boot and router v
   );
   const tests = new KernelTests(store, '3.0.0');
   assert.equal(tests.isPassed('offloads'), false);
-  store.update({ passedTests: tests.records({ offloads: true, forwarding: false }) });
+  store.update({ passedSelfTests: tests.records({ offloads: true, forwarding: false }) });
   assert.deepEqual([tests.isPassed('offloads'), tests.isPassed('forwarding')], [true, false]);
   assert.equal(new KernelTests(store, '3.0.1').isPassed('offloads'), false);
-  const [record = ''] = store.state.passedTests;
-  store.update({ passedTests: [record.replace(/.$/, '?')] });
+  const [record = ''] = store.state.passedSelfTests;
+  store.update({ passedSelfTests: [record.replace(/.$/, '?')] });
   assert.equal(tests.isPassed('offloads'), false, 'another boot');
 });

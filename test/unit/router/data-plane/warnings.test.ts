@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Offloads } from '../../../../fastdp/io/offloads.js';
-import { reviewDataPlane } from '../../../../router/data-plane/warnings.js';
+import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
 import { newHealth } from '../../../support/env.js';
 
 test('warns about a failed offload but not about a disabled one', () => {
@@ -10,7 +10,7 @@ test('warns about a failed offload but not about a disabled one', () => {
   offloads.fail('tap-join', 'a joined frame arrived changed');
   const board = newHealth();
   const dataPlane = { offloads: offloads.status(), contestedMacs: [] };
-  reviewDataPlane(board, dataPlane, { peers: [] });
+  updateDataPlaneWarnings(board, dataPlane, { peers: [] });
   assert.deepEqual(board.all, [
     'the data plane is running without tap-join: a joined frame arrived changed',
   ]);

@@ -5,9 +5,9 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import type { ApiServerDeps } from '../../../../router/http/answer-requests.js';
-import { callerOf } from '../../../../router/http/caller-uid.js';
+import { lookUpClientUid } from '../../../../router/http/caller-uid.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
+import type { ApiServerDeps } from '../../../../router/http/request-handler.js';
 import { ApiServer } from '../../../../router/http/server.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { requireRealRoot, requireTool } from '../../../support/requirements.js';
@@ -17,10 +17,10 @@ import { waitFor } from '../../../support/wait.js';
 const off = { status: null, metrics: null, socketPath: null };
 const NOBODY = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups'];
 
-async function listen(t: TestContext, host: string, caller: ApiServerDeps['callerOf']) {
+async function listen(t: TestContext, host: string, caller: ApiServerDeps['lookUpClientUid']) {
   const [control, counters] = [new FakeRouter(), new ApiCounters()];
-  const modules = { routes: control.routes(), counters, callerOf: caller, log: silentLogger };
-  const server = new ApiServer({ ...off, http: { kind: 'tcp', host, port: 0 } }, modules);
+  const deps = { routes: control.routes(), counters, lookUpClientUid: caller, log: silentLogger };
+  const server = new ApiServer({ ...off, http: { kind: 'tcp', host, port: 0 } }, deps);
   await server.start();
   t.after(() => server.close());
   const port = Number(server.addresses[0]?.split(':').at(-1));
@@ -44,7 +44,7 @@ async function request(prefix: readonly string[], host: string, port: number, me
 for (const host of ['127.0.0.1', '::1']) {
   test(`only root can make API changes over ${host}, while other users can read`, async (t) => {
     if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
-    const { control, counters, port } = await listen(t, host, callerOf);
+    const { control, counters, port } = await listen(t, host, lookUpClientUid);
     assert.match(await request(NOBODY, host, port, 'GET'), /^200 /);
     assert.match(await request(NOBODY, host, port, 'POST'), /^403 only root may make changes/);
     // Root inside a user namespace does not count as root on the host.
@@ -61,7 +61,7 @@ for (const host of ['127.0.0.1', '::1']) {
 
 test('treats a client as unprivileged if it disconnects before its UID is looked up', async (t) => {
   if (!requireRealRoot(t) || !requireTool(t, 'setpriv')) return;
-  const { control, counters, port } = await listen(t, '127.0.0.1', callerOf);
+  const { control, counters, port } = await listen(t, '127.0.0.1', lookUpClientUid);
   // The kernel reports UID 0 for an orphaned socket.
   const program = `
     const { connect } = require('node:net');

@@ -11,11 +11,11 @@ import { test } from 'node:test';
 import { httpTransport } from '../../../../api/io/http-transport.js';
 import { RequestError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
-import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
+import { createApiHandler, routesForListener } from '../../../../router/http/request-handler.js';
 import { ApiServer } from '../../../../router/http/server.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
-import { type Injected, inject } from '../../../support/inject.js';
+import { type InjectedRequest, inject } from '../../../support/inject.js';
 import { loadVectors } from '../../../support/vectors.js';
 
 interface Call {
@@ -31,12 +31,12 @@ interface Call {
 function control() {
   const fake = new FakeRouter();
   const counters = new ApiCounters();
-  const app = answerApi(
-    routesOn('control', fake.routes()),
+  const app = createApiHandler(
+    routesForListener('control', fake.routes()),
     { host: true },
     { counters, log: silentLogger },
   );
-  const send = (options: Injected) => inject(app, options);
+  const send = (options: InjectedRequest) => inject(app, options);
   const json = (path: string, payload: unknown) =>
     send({
       method: 'POST',
@@ -260,9 +260,9 @@ test('the HTTP API rejects an unknown query parameter and names it', async () =>
 
 test('the status and metrics listeners serve only their own routes', async () => {
   const fake = new FakeRouter();
-  const modules = { counters: new ApiCounters(), log: silentLogger };
-  const status = answerApi(routesOn('status', fake.routes()), {}, modules);
-  const metrics = answerApi(routesOn('metrics', fake.routes()), {}, modules);
+  const deps = { counters: new ApiCounters(), log: silentLogger };
+  const status = createApiHandler(routesForListener('status', fake.routes()), {}, deps);
+  const metrics = createApiHandler(routesForListener('metrics', fake.routes()), {}, deps);
   const code = async (app: typeof status, method: 'GET' | 'POST', url: string) =>
     (await inject(app, { method, url })).status;
   assert.equal(await code(status, 'GET', '/status/peers'), 200);
@@ -284,9 +284,9 @@ test('creates the API socket with mode 0600, replacing a stale socket but not on
   const server = (options: Partial<ConstructorParameters<typeof ApiServer>[0]>) => {
     const control = new FakeRouter();
     const counters = new ApiCounters();
-    const modules = { routes: control.routes(), counters, callerOf: null, log: silentLogger };
+    const deps = { routes: control.routes(), counters, lookUpClientUid: null, log: silentLogger };
     return {
-      api: new ApiServer({ ...off, socketPath: path, ...options }, modules),
+      api: new ApiServer({ ...off, socketPath: path, ...options }, deps),
       counters,
       control,
     };

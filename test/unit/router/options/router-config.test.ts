@@ -11,8 +11,8 @@ import { parseCidr } from '../../../../core/ip.js';
 import { formatPeerName, parsePeerName } from '../../../../core/peer-name.js';
 import { type FileReader, redactArguments } from '../../../../router/options/password.js';
 import {
-  interpretStart,
   type LoadedConfig,
+  parseStartRequest,
   type StartRequest,
 } from '../../../../router/options/router-config.js';
 
@@ -32,7 +32,7 @@ function start(argv: readonly string[], given: Given = {}): StartRequest {
       : { ok: true, text, mode: given.mode ?? 0o600 };
   };
   const env = given.env ?? {};
-  return interpretStart({ argv, env, readFile, hostName: 'host1', version: '3.0.0' });
+  return parseStartRequest({ argv, env, readFile, hostName: 'host1', version: '3.0.0' });
 }
 
 function loaded(argv: readonly string[], given: Given = {}): LoadedConfig {

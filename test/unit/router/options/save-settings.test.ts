@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { settingsFromFile } from '../../../../router/options/option-sources.js';
-import { interpretStart } from '../../../../router/options/router-config.js';
+import { parseStartRequest } from '../../../../router/options/router-config.js';
 
 const FILE = `# Our routers
 password-file: /etc/weave/password # also for the backup
@@ -12,7 +12,7 @@ trusted-subnets:
 `;
 
 function save(text: string | null, argv: readonly string[], env: Record<string, string> = {}) {
-  const request = interpretStart({
+  const request = parseStartRequest({
     argv: ['--save-config', ...argv],
     env,
     hostName: 'host1',
@@ -65,7 +65,7 @@ test('--check-config reports a config file setting that is overridden, and by wh
   const check = (argv: readonly string[], env: Record<string, string> = {}): string => {
     const readFile = () => ({ ok: true, text: 'mtu: 1400\npeers: [a]\n', mode: 0o644 }) as const;
     const how = { readFile, hostName: 'host1', version: '3' };
-    const request = interpretStart({
+    const request = parseStartRequest({
       argv: ['--check-config', '--password=', ...argv],
       env,
       ...how,

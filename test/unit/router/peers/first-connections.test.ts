@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ConnectionStatus } from '../../../../mesh/status.js';
-import { firstConnections } from '../../../../router/peers/first-connections.js';
+import { waitForInitialConnections } from '../../../../router/peers/first-connections.js';
 
 const TOO_LATE_MS = 30_000;
 
@@ -21,14 +21,14 @@ function meshIn(states: readonly ConnectionStatus['state'][]) {
 test('startup waits until every initial connection has succeeded or failed', async () => {
   for (const last of ['established', 'failed', 'retrying'] as const) {
     const mesh = meshIn(['waiting', 'connecting', 'pending', last, 'pending']);
-    await firstConnections(Promise.resolve(), mesh);
+    await waitForInitialConnections(Promise.resolve(), mesh);
     assert.equal(mesh.asked(), 4, last);
   }
 });
 
 test('startup does not wait indefinitely for an unresponsive peer or a DNS lookup', async () => {
   const startedMs = performance.now();
-  await firstConnections(Promise.resolve(), meshIn(['connecting']));
-  await firstConnections(new Promise(() => {}), meshIn(['established']));
+  await waitForInitialConnections(Promise.resolve(), meshIn(['connecting']));
+  await waitForInitialConnections(new Promise(() => {}), meshIn(['established']));
   assert.ok(performance.now() - startedMs < TOO_LATE_MS);
 });

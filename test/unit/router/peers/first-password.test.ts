@@ -8,7 +8,7 @@ import { StateFile } from '../../../../api/host-resources.js';
 import { fromUtf8 } from '../../../../core/bytes.js';
 import { parseNetworkPassword } from '../../../../core/crypto/network-password.js';
 import type { LoadedConfig } from '../../../../router/options/router-config.js';
-import { withPassword } from '../../../../router/peers/first-password.js';
+import { ensureNetworkPassword } from '../../../../router/peers/first-password.js';
 import { systemRandom } from '../../../../sys/random.js';
 
 test('generates a password into an empty password file, unless the host has peers or a member list', (t) => {
@@ -18,7 +18,7 @@ test('generates a password into an empty password file, unless the host has peer
   const start = (peers: string[], password: Uint8Array | null = null): Uint8Array | null => {
     writeFileSync(passwordFile, '');
     const loaded = { config: { dbPrefix, peers }, password, passwordFile };
-    return withPassword(loaded as unknown as LoadedConfig, systemRandom).password;
+    return ensureNetworkPassword(loaded as unknown as LoadedConfig, systemRandom).password;
   };
   const made = start([]) ?? new Uint8Array(0);
   assert.ok(parseNetworkPassword(made).secret !== null);

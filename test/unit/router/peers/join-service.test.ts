@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { askRouter, JoinExchange } from '../../../../api/join-exchange.js';
+import { JoinExchange, runJoinInitiator } from '../../../../api/join-exchange.js';
 import { type JoinToken, parseJoinToken } from '../../../../api/join-token.js';
 import { concatBytes, utf8 } from '../../../../core/bytes.js';
 import { systemClock } from '../../../../core/clock.js';
@@ -69,7 +69,7 @@ function startJoin(
   remoteAddr = '192.0.2.9:1',
   name = peerNameFromNumber(2),
 ) {
-  const host = new JoinExchange(askRouter(token, { name, hostKey: newKey() }, systemRandom));
+  const host = new JoinExchange(runJoinInitiator(token, { name, hostKey: newKey() }, systemRandom));
   const caller = { answer: NO_BYTES, isClosed: false };
   const guest = service.protocol.open({
     remoteAddr,

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { JoinRefusal } from '../../../../api/join-exchange.js';
-import { JoinTokens, MAX_TOKENS } from '../../../../router/peers/join-tokens.js';
+import { JoinTokens, MAX_JOIN_TOKENS } from '../../../../router/peers/join-tokens.js';
 import { systemRandom } from '../../../../sys/random.js';
 
 const DAY_MS = 86_400_000;
@@ -46,8 +46,8 @@ test('evicts the token that expires first when the token limit is reached', () =
   const tokens = new JoinTokens([], systemRandom);
   const first = tokens.issue(ANY, 0, '');
   const last = tokens.issue({ validMs: DAY_MS / 2, uses: null }, 0, '');
-  for (let i = 2; i <= MAX_TOKENS; i++) tokens.issue(ANY, 0, '');
-  assert.equal(tokens.list().length, MAX_TOKENS);
+  for (let i = 2; i <= MAX_JOIN_TOKENS; i++) tokens.issue(ANY, 0, '');
+  assert.equal(tokens.list().length, MAX_JOIN_TOKENS);
   assert.equal(tokens.find(last.id, 0, ''), JoinRefusal.unknownToken);
   assert.equal(typeof tokens.find(first.id, 0, ''), 'object');
 });

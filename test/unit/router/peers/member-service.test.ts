@@ -57,7 +57,7 @@ function service(
     mesh: {
       status: () => mesh({ name: SELF, ...status }),
       canReach: (peer) => peer !== OFF,
-      isGoneForGood: (peer) => peer === gone,
+      hasLeftPermanently: (peer) => peer === gone,
       removePeer: () => false,
     },
     ipam: allocator(async () => 256),
@@ -143,8 +143,8 @@ test('a host cannot remove itself, and cannot remove others once it has been rem
   const request = { remove: [formatPeerName(SELF)], back: [] };
   await assert.rejects(service().made.change(request), /can't remove itself/);
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
-  assert.ok(service({}, { connections: [refused] }).made.isLeftOut());
-  assert.ok(!service({}, { connections: [refused, connection({})] }).made.isLeftOut());
+  assert.ok(service({}, { connections: [refused] }).made.isExcluded());
+  assert.ok(!service({}, { connections: [refused, connection({})] }).made.isExcluded());
   const out = service({}, { connections: [refused] });
   const others = { remove: [formatPeerName(ATTACKER)], back: [] };
   await assert.rejects(out.made.change(others), /^RequestError: this host was removed from the/);

@@ -13,7 +13,7 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { storedFiles } from '../../../../api/io/stored-files.js';
+import { listStateFiles } from '../../../../api/io/stored-files.js';
 import { utf8 } from '../../../../core/bytes.js';
 import { parseNetworkPassword } from '../../../../core/crypto/network-password.js';
 import type { PeerName } from '../../../../core/peer-name.js';
@@ -44,7 +44,7 @@ test('keeps the host key across restarts and generates a new one after a reset',
   store.update();
   await store.flush();
   assert.equal(statSync(join(folder, 'dbmembers.json')).mode & 0o777, 0o600);
-  for (const path of storedFiles(join(folder, 'db'))) rmSync(path);
+  for (const path of listStateFiles(join(folder, 'db'))) rmSync(path);
   assert.ok(!existsSync(join(folder, 'dbmembers.json')) && !existsSync(join(folder, 'dbhost-key')));
   assert.notDeepEqual(start().open(NAME)?.hostKey.publicKey, first);
 });
@@ -70,7 +70,9 @@ test('updates the password file after a rotation and uses the new password on re
   assert.equal(start().open(NAME)?.password(), newest);
   // Simulate a configuration management tool that restores the initial password.
   writeFileSync(passwordFile, 'sesame\n');
-  assert.ok(store.knows(utf8('sesame')) && !store.knows(utf8('another network')));
+  assert.ok(
+    store.isKnownPassword(utf8('sesame')) && !store.isKnownPassword(utf8('another network')),
+  );
   assert.equal(start().open(NAME)?.password(), newest);
   assert.equal(readFileSync(passwordFile, 'utf8'), `${newest}\n`);
 });

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
-import { defaultIpv6Range } from '../../../../core/ipv6-twins.js';
+import { defaultIpv6Range } from '../../../../core/ipv6-mapping.js';
 import type { RouterConfig } from '../../../../router/options/router-config.js';
 import { networkSecrets } from '../../../../router/peers/network-secrets.js';
 

@@ -36,7 +36,7 @@ test('the network watcher survives EMFILE and reports the address changes that i
     },
   );
   const poll = (): void => {
-    for (let i = 0; i < ROUNDS; i++) watch.look();
+    for (let i = 0; i < ROUNDS; i++) watch.poll();
   };
   poll();
   assert.deepEqual(changes, []);

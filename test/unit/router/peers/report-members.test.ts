@@ -6,11 +6,11 @@ import type { PeerName } from '../../../../core/peer-name.js';
 import { buildOverview } from '../../../../dashboard/build-overview.js';
 import type { Member } from '../../../../mesh/members/members.js';
 import { reportMembers } from '../../../../router/peers/report-members.js';
-import { reviewIpv6 } from '../../../../router/peers/warnings.js';
+import { updateIpv6RangeWarning } from '../../../../router/peers/warnings.js';
 import { buildReport } from '../../../../router/report/report.js';
-import { statusPage, statusPages } from '../../../../router/report/status-pages.js';
+import { renderStatus, statusViews } from '../../../../router/report/status-views.js';
 import { newHealth } from '../../../support/env.js';
-import { connection, input, mesh } from '../report/report-rig.js';
+import { connection, mesh, sampleReportInput } from '../report/report-rig.js';
 
 const own = mesh().name;
 const member = (name: number, changed: Partial<Member> = {}): Member => ({
@@ -34,10 +34,10 @@ test('lists members and removed hosts with their fingerprints and the host that 
   ];
   const nicknames = new Map([5, 6, 7].map((name) => [name as PeerName, `host${name}`]));
   const shown = { localPeer: own, members, nicknames: nicknames.set(own, 'host1') };
-  const isGoneForGood = (peer: PeerName): boolean => peer === 5;
-  const Members = reportMembers({ ...shown, isGoneForGood, passwordFile: '/p' });
-  const report = buildReport(input({ sections: [{ extras: { Members } }] }));
-  const page = statusPages.get('members')?.(report) ?? '';
+  const hasLeftPermanently = (peer: PeerName): boolean => peer === 5;
+  const Members = reportMembers({ ...shown, hasLeftPermanently, passwordFile: '/p' });
+  const report = buildReport(sampleReportInput({ sections: [{ extras: { Members } }] }));
+  const page = statusViews.get('members')?.(report) ?? '';
   assert.deepEqual(
     page.split('\n').map((line) => line.replace(/^\S+\((\S*)\) +/, '$1 ')),
     [
@@ -49,16 +49,16 @@ test('lists members and removed hosts with their fingerprints and the host that 
       '',
     ],
   );
-  assert.match(statusPage(report), new RegExp(`^ +Fingerprint: key-${own}$`, 'm'));
+  assert.match(renderStatus(report), new RegExp(`^ +Fingerprint: key-${own}$`, 'm'));
   const { hosts, removed } = buildOverview(report, [], null);
   assert.deepEqual([hosts[0]?.fingerprint, removed], [`key-${own}`, ['host6 by host5']]);
-  assert.equal(statusPages.get('members')?.(buildReport(input())), null);
+  assert.equal(statusViews.get('members')?.(buildReport(sampleReportInput())), null);
 });
 
 test('a removed host shows a warning with rejoin instructions while it has no established connection', () => {
   const refused = connection({ state: 'failed', lastError: { code: 'removed', text: '' } });
   const pageOf = (...connections: ReturnType<typeof connection>[]): string =>
-    statusPage(buildReport(input({ mesh: mesh({ connections }) })));
+    renderStatus(buildReport(sampleReportInput({ mesh: mesh({ connections }) })));
   assert.match(
     pageOf(refused),
     /^ +Warning: this host was removed from the network; run 'weave join/m,
@@ -72,11 +72,11 @@ test('warns about peers that use a different IPv6 range', () => {
   const connections = ['fd00:1::/96', null, 'fd00:2::/96'].map((ipv6Range) =>
     connection({ ipv6Range }),
   );
-  reviewIpv6(health, range, mesh({ connections }));
+  updateIpv6RangeWarning(health, range, mesh({ connections }));
   assert.match(
     health.all.join(),
     /^IPv6 range mismatch: this host uses fd00:1::\/96, but host2 has fd00:2::\/96, /,
   );
-  reviewIpv6(health, null, mesh({ connections }));
+  updateIpv6RangeWarning(health, null, mesh({ connections }));
   assert.deepEqual(health.all, []);
 });

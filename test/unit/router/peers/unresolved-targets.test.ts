@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
 import { parseIp } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
-import type { ConnectItem } from '../../../../mesh/peer/direct-peers.js';
+import type { ResolvedTarget } from '../../../../mesh/peer/configured-peers.js';
 import { UnresolvedTargets } from '../../../../router/peers/unresolved-targets.js';
 
 /** Lets pending promises settle without advancing the clock. */
@@ -15,7 +15,7 @@ test('retries unresolved targets with backoff and picks up DNS address changes',
   mock.timers.enable({ apis: ['setTimeout'] });
   t.after(() => mock.timers.reset());
   const known = new Map([['host1', '192.0.2.1']]);
-  const resolved: ConnectItem[] = [];
+  const resolved: ResolvedTarget[] = [];
   let lookups = 0;
   const targets = new UnresolvedTargets({
     log: silentLogger,
@@ -73,7 +73,7 @@ test('a hanging DNS lookup does not delay other targets', async (t) => {
   mock.timers.enable({ apis: ['setTimeout'] });
   t.after(() => mock.timers.reset());
   const late: string[] = [];
-  let answer = (_: ConnectItem): void => {};
+  let answer = (_: ResolvedTarget): void => {};
   const targets = new UnresolvedTargets({
     log: silentLogger,
     onResolved: ({ text }) => late.push(text),

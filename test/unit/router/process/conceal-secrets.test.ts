@@ -5,7 +5,7 @@ import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { inEnvironment } from '../../../../router/process/conceal-secrets.js';
+import { movePasswordToEnvironment } from '../../../../router/process/conceal-secrets.js';
 
 const CHILD = fileURLToPath(new URL('../../../support/conceal-child.js', import.meta.url));
 
@@ -43,7 +43,7 @@ test('child processes do not inherit WEAVE_PASSWORD', async () => {
 test('moves a password argument into the environment when starting another router process', () => {
   const env = { WEAVE_PASSWORD: 'other' };
   const move = (...argv: string[]) => {
-    const moved = inEnvironment({ argv, env });
+    const moved = movePasswordToEnvironment({ argv, env });
     return [moved.env['WEAVE_PASSWORD'], ...moved.argv];
   };
   assert.deepEqual(move('--password', 'one', 'peer'), ['one', 'peer']);

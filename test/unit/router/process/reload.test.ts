@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { utf8 } from '../../../../core/bytes.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { LoadedConfig, StartRequest } from '../../../../router/options/router-config.js';
-import { Reload } from '../../../../router/process/reload.js';
+import { ConfigReloader } from '../../../../router/process/reload.js';
 import { newHealth } from '../../../support/env.js';
 
 const STARTED: LoadedConfig = {
@@ -13,16 +13,16 @@ const STARTED: LoadedConfig = {
   password: utf8('one'),
   passwordFile: '/p',
   warnings: [],
-  withoutEffect: [],
+  overrideWarnings: [],
   given: '',
-  words: [],
+  args: [],
 };
 
 test('a reload starts a replacement process for settings that cannot be changed in place', async () => {
   let next = STARTED;
   const tracker = newHealth();
   let replaced = 0;
-  const reload = new Reload(STARTED, {
+  const reload = new ConfigReloader(STARTED, {
     read: () => ({ kind: 'run', loaded: next }) as StartRequest,
     log: silentLogger,
     health: tracker,

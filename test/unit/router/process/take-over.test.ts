@@ -7,15 +7,15 @@ import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { systemClock } from '../../../../core/clock.js';
 import { StateLock } from '../../../../host/state-lock.js';
-import type { TrialAnswer } from '../../../../mesh/io/trial-call.js';
+import type { HandshakeProbeResult } from '../../../../mesh/io/handshake-probe.js';
 import { TakeOver } from '../../../../router/process/take-over.js';
 import { testEnv } from '../../../support/env.js';
 
-const modules = {
+const deps = {
   env: testEnv(),
-  rehearse: async (): Promise<string | null> => null,
+  dryRun: async (): Promise<string | null> => null,
   newPeers: () => [],
-  call: async (): Promise<TrialAnswer> => ({ type: 'silent' }),
+  probe: async (): Promise<HandshakeProbeResult> => ({ type: 'silent' }),
 };
 
 interface RouterLocation {
@@ -44,7 +44,7 @@ async function running(
   status: number,
   connections: readonly Connection[] = [],
 ): Promise<string[]> {
-  const lock = new StateLock(where, modules.env);
+  const lock = new StateLock(where, deps.env);
   assert.ok(lock.tryAcquire());
   t.after(() => lock.release());
   const calls: string[] = [];
@@ -68,10 +68,10 @@ async function running(
 
 test('acquires the state lock immediately when no router is running, and then holds it exclusively', async (t) => {
   const where = tempLocation(t);
-  const first = new TakeOver({ ...where, takeOver: true }, modules);
+  const first = new TakeOver({ ...where, takeOver: true }, deps);
   await first.begin();
   await first.finish();
-  const second = new TakeOver({ ...where, takeOver: false }, modules);
+  const second = new TakeOver({ ...where, takeOver: false }, deps);
   await assert.rejects(second.begin(), { code: 'state-in-use' });
   first.release();
   await second.begin();
@@ -81,12 +81,12 @@ test('acquires the state lock immediately when no router is running, and then ho
 test('requests a handover from the running router only after the new router has loaded', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202);
-  const next = new TakeOver({ ...where, takeOver: true }, modules);
+  const next = new TakeOver({ ...where, takeOver: true }, deps);
   await next.begin();
   assert.deepEqual(calls, []);
   await next.finish();
   assert.deepEqual(calls, ['POST /hand-over']);
-  assert.equal(new StateLock(where, modules.env).tryAcquire(), false);
+  assert.equal(new StateLock(where, deps.env).tryAcquire(), false);
   next.release();
 });
 
@@ -105,10 +105,10 @@ for (const [name, answers, isReplaced] of [
     const next = new TakeOver(
       { ...where, takeOver: true },
       {
-        ...modules,
+        ...deps,
         // This clock step leaves time for two attempts.
         env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
-        call: async (address) => ({
+        probe: async (address) => ({
           type: (answers as Record<string, 'accepted' | 'refused'>)[address] ?? 'silent',
           reason: 'another password',
         }),
@@ -131,10 +131,10 @@ test('aborts a takeover if none of the newly configured peers responds', async (
   const next = new TakeOver(
     { ...where, takeOver: true },
     {
-      ...modules,
+      ...deps,
       env: testEnv({ clock: { ...systemClock, nowMs: () => (nowMs += 45_000) } }),
       newPeers: () => ['203.0.113.9', 'a.name'],
-      call: async (address) => {
+      probe: async (address) => {
         dialled.push(address);
         return { type: 'silent' };
       },
@@ -149,7 +149,7 @@ test('aborts a takeover if none of the newly configured peers responds', async (
 test('refuses to take over from a router that uses a different state directory', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 202);
-  const next = new TakeOver({ ...where, dbPrefix: `${where.dbPrefix}2`, takeOver: true }, modules);
+  const next = new TakeOver({ ...where, dbPrefix: `${where.dbPrefix}2`, takeOver: true }, deps);
   await assert.rejects(next.begin(), { code: 'state-elsewhere' });
   next.release();
 });
@@ -157,7 +157,7 @@ test('refuses to take over from a router that uses a different state directory',
 test('takes over despite unresponsive peers if the running router has only inbound connections', async (t) => {
   const where = tempLocation(t);
   const calls = await running(t, where, 202, [INBOUND]);
-  const next = new TakeOver({ ...where, takeOver: true }, modules);
+  const next = new TakeOver({ ...where, takeOver: true }, deps);
   await next.begin();
   await next.finish();
   assert.deepEqual(calls, ['POST /hand-over']);
@@ -169,7 +169,7 @@ test("does not request a handover if the new router's dry run fails", async (t) 
   const calls = await running(t, where, 202);
   const next = new TakeOver(
     { ...where, takeOver: true },
-    { ...modules, rehearse: async () => 'no TAP device' },
+    { ...deps, dryRun: async () => 'no TAP device' },
   );
   await next.begin();
   await assert.rejects(next.finish(), {
@@ -182,7 +182,7 @@ test("does not request a handover if the new router's dry run fails", async (t) 
 test('aborts a takeover if the running router does not support handover', async (t) => {
   const where = tempLocation(t);
   await running(t, where, 404);
-  const next = new TakeOver({ ...where, takeOver: true }, modules);
+  const next = new TakeOver({ ...where, takeOver: true }, deps);
   await next.begin();
   await assert.rejects(next.finish(), { code: 'hand-over-refused' });
 });
@@ -190,6 +190,6 @@ test('aborts a takeover if the running router does not support handover', async 
 test('names the path in the error if the state directory cannot be created', async (t) => {
   const { socketPath } = tempLocation(t);
   const options = { dbPrefix: '/dev/null/db', socketPath, port: 6783, takeOver: false };
-  const next = new TakeOver(options, modules);
+  const next = new TakeOver(options, deps);
   await assert.rejects(next.begin(), { code: 'state-unwritable', message: /\/dev\/null\/dblock/ });
 });

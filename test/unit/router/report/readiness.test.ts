@@ -2,7 +2,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parsePeerName } from '../../../../core/peer-name.js';
-import type { ConnectionState, ConnectionStatus, PeerStatus } from '../../../../mesh/status.js';
+import type {
+  ConnectionStatus,
+  ConnectionStatusState,
+  PeerStatus,
+} from '../../../../mesh/status.js';
 import { Readiness } from '../../../../router/report/readiness.js';
 
 const SELF = parsePeerName('7a:00:00:00:00:01');
@@ -11,12 +15,12 @@ const OTHER = parsePeerName('7a:00:00:00:00:02');
 interface Scenario {
   started?: boolean;
   peers?: readonly number[];
-  states?: readonly ConnectionState[];
+  states?: readonly ConnectionStatusState[];
   loopAgeMs?: number;
   /** The last error code reported for every connection. */
   error?: string;
   comesThrough?: boolean;
-  policyFault?: string;
+  policyProblem?: string;
   addressFault?: string;
   socketFault?: string;
 }
@@ -36,7 +40,7 @@ function readiness(scenario: Scenario): {
     started: () => scenario.started ?? true,
     mesh: () => ({ name: SELF, peers, connections }),
     loopAgeMs: () => scenario.loopAgeMs ?? 3,
-    policyFault: () => scenario.policyFault ?? null,
+    policyProblem: () => scenario.policyProblem ?? null,
     addressFault: () => scenario.addressFault ?? null,
     socketFault: () => scenario.socketFault ?? null,
     probeDevice: async () => {
@@ -64,8 +68,8 @@ test('a router with peers is ready only if a connection is established', async (
 
 test('the router is not ready while network policies cannot be enforced', async () => {
   const peers = [SELF, OTHER];
-  const policyFault = 'br_netfilter is not loaded';
-  assert.equal(await isReady({ peers, states: ['established'], policyFault }), false);
+  const policyProblem = 'br_netfilter is not loaded';
+  assert.equal(await isReady({ peers, states: ['established'], policyProblem }), false);
 });
 
 test('the router is not ready if addresses conflict or its API socket was deleted', async () => {
@@ -75,7 +79,7 @@ test('the router is not ready if addresses conflict or its API socket was delete
   const addressFault = 'addresses conflict with host2: 10.32.0.1 in use twice';
   const { subject } = readiness({ states: ['established'], addressFault });
   assert.deepEqual(await subject.ready(), { ok: false, text: addressFault });
-  assert.deepEqual(subject.serves(), { ok: true, text: 'ok' }, 'who is at fault is unknown');
+  assert.deepEqual(subject.checkLocal(), { ok: true, text: 'ok' }, 'who is at fault is unknown');
 });
 
 test('a router with no reachable peers is ready if a probe frame passes through the data plane', async () => {

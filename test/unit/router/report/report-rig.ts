@@ -7,18 +7,18 @@ import type { DataPlaneStatus } from '../../../../fastdp/status.js';
 import type { ConnectionStatus, MeshStatus } from '../../../../mesh/status.js';
 import { dataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
 import { peerMetrics } from '../../../../router/peers/metrics.js';
-import { type ProcessFigures, routerMetrics } from '../../../../router/report/metrics.js';
+import { type ProcessStats, routerMetrics } from '../../../../router/report/metrics.js';
 import { buildReport, type ReportInput } from '../../../../router/report/report.js';
 
-export const one = parsePeerName('82:00:00:00:00:01');
-export const two = parsePeerName('82:00:00:00:00:02');
+export const HOST1_PEER = parsePeerName('82:00:00:00:00:01');
+export const HOST2_PEER = parsePeerName('82:00:00:00:00:02');
 
 export function connection(changed: Partial<ConnectionStatus>): ConnectionStatus {
   return {
     state: 'established',
     address: '198.51.100.12:6783',
     outbound: true,
-    peer: { name: two, nickname: 'host2' },
+    peer: { name: HOST2_PEER, nickname: 'host2' },
     encrypted: true,
     overlay: 'sleeve',
     overlayReason: 'the only one both ends have',
@@ -28,14 +28,14 @@ export function connection(changed: Partial<ConnectionStatus>): ConnectionStatus
     retryAt: null,
     protocolVersion: 2,
     ipv6Range: null,
-    isOriginal: true,
+    isLegacy: true,
     ...changed,
   };
 }
 
 export function mesh(changed: Partial<MeshStatus> = {}): MeshStatus {
   return {
-    name: one,
+    name: HOST1_PEER,
     nickname: 'host1',
     protocolMinVersion: 1,
     protocolMaxVersion: 2,
@@ -43,14 +43,14 @@ export function mesh(changed: Partial<MeshStatus> = {}): MeshStatus {
     discovery: true,
     peers: [
       {
-        name: one,
+        name: HOST1_PEER,
         nickname: 'host1',
         uid: 18446744073709551615n,
         version: 4n,
         shortId: null,
         connections: [
           {
-            peer: two,
+            peer: HOST2_PEER,
             nickname: 'host2',
             address: '198.51.100.12:6783',
             outbound: true,
@@ -58,15 +58,15 @@ export function mesh(changed: Partial<MeshStatus> = {}): MeshStatus {
           },
         ],
       },
-      { name: two, nickname: 'host2', uid: 1n, version: 1n, shortId: 9, connections: [] },
+      { name: HOST2_PEER, nickname: 'host2', uid: 1n, version: 1n, shortId: 9, connections: [] },
     ],
     connections: [connection({})],
-    detours: [],
+    holePunchFailures: [],
     routes: {
-      unicast: [{ dest: two, via: two }],
+      unicast: [{ dest: HOST2_PEER, via: HOST2_PEER }],
       broadcast: [
-        { source: one, via: [two] },
-        { source: two, via: [] },
+        { source: HOST1_PEER, via: [HOST2_PEER] },
+        { source: HOST2_PEER, via: [] },
       ],
     },
     terminationCount: 3,
@@ -79,10 +79,10 @@ export function mesh(changed: Partial<MeshStatus> = {}): MeshStatus {
 }
 
 export const dataPlane: DataPlaneStatus = {
-  macs: [{ mac: parseMac('96:5b:87:6b:08:a4'), peer: two, ageMs: 1500 }],
+  macs: [{ mac: parseMac('96:5b:87:6b:08:a4'), peer: HOST2_PEER, ageMs: 1500 }],
   traffic: [
     {
-      peer: two,
+      peer: HOST2_PEER,
       framesSent: 10,
       bytesSent: 1000,
       framesReceived: 20,
@@ -101,12 +101,12 @@ export const dataPlane: DataPlaneStatus = {
   macMoves: 1,
   contestedMacs: [],
   macsNotLearnt: 0,
-  ownersAsked: 0,
+  unicastArpRequests: 0,
   mssClamped: 0,
   streams: [],
 };
 
-export function input(changed: Partial<ReportInput> = {}): ReportInput {
+export function sampleReportInput(changed: Partial<ReportInput> = {}): ReportInput {
   return {
     ready: true,
     version: '3.0.0',
@@ -123,7 +123,7 @@ export function input(changed: Partial<ReportInput> = {}): ReportInput {
   };
 }
 
-export const PROCESS: ProcessFigures = {
+export const PROCESS: ProcessStats = {
   eventLoopDelay: { median: 0.001, p99: 0.002, max: 0.003 },
   cpuSeconds: { user: 7000, system: 5000 },
   residentBytes: 1e8,
@@ -133,11 +133,11 @@ export const PROCESS: ProcessFigures = {
   startSeconds: 1.7e9,
 };
 
-export function metrics(
+export function renderSampleMetrics(
   changed: Partial<ReportInput> = {},
   parts: Partial<Report> = {},
 ): Promise<string> {
-  return routerMetrics({ ...buildReport(input(changed)), ...parts }, PROCESS, [
+  return routerMetrics({ ...buildReport(sampleReportInput(changed)), ...parts }, PROCESS, [
     ...peerMetrics,
     ...dataPlaneMetrics,
   ]);

@@ -6,17 +6,27 @@ import { reportJson } from '../../../../core/exact-json.js';
 import { parseMac } from '../../../../core/mac.js';
 import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
 import type { ConnectionStatus } from '../../../../mesh/status.js';
-import { reviewDataPlane } from '../../../../router/data-plane/warnings.js';
-import { measureProcess } from '../../../../router/report/process-figures.js';
+import { updateDataPlaneWarnings } from '../../../../router/data-plane/warnings.js';
+import { measureProcess } from '../../../../router/report/process-stats.js';
 import { buildReport } from '../../../../router/report/report.js';
-import { statusPage, statusPages } from '../../../../router/report/status-pages.js';
+import { renderStatus, statusViews } from '../../../../router/report/status-views.js';
 import { newHealth } from '../../../support/env.js';
 import { loadVectors } from '../../../support/vectors.js';
-import { connection, dataPlane, input, mesh, metrics, one, two } from './report-rig.js';
+import {
+  connection,
+  dataPlane,
+  HOST1_PEER,
+  HOST2_PEER,
+  mesh,
+  renderSampleMetrics,
+  sampleReportInput,
+} from './report-rig.js';
 
 const line = (changed: Partial<ConnectionStatus>, encryption = true): string | undefined => {
   const status = mesh({ connections: [connection(changed)], encryption });
-  return statusPages.get('connections')?.(buildReport(input({ mesh: status }))) ?? undefined;
+  return (
+    statusViews.get('connections')?.(buildReport(sampleReportInput({ mesh: status }))) ?? undefined
+  );
 };
 
 test('formats a status line for every connection state', () => {
@@ -57,9 +67,11 @@ test('formats a status line for every connection state', () => {
 });
 
 test('warns about a duplicate MAC address and names both hosts', () => {
-  const contestedMacs = [{ mac: parseMac('02:00:00:00:00:07'), peers: [one, two] as const }];
+  const contestedMacs = [
+    { mac: parseMac('02:00:00:00:00:07'), peers: [HOST1_PEER, HOST2_PEER] as const },
+  ];
   const tracker = newHealth();
-  reviewDataPlane(tracker, { contestedMacs, offloads: [] }, mesh());
+  updateDataPlaneWarnings(tracker, { contestedMacs, offloads: [] }, mesh());
   assert.match(
     tracker.all.join(),
     /^duplicate MAC address 02:00:00:00:00:07 on 82:\S+ and 82:\S+\(host2\): either two /,
@@ -67,10 +79,14 @@ test('warns about a duplicate MAC address and names both hosts', () => {
 });
 
 test('lists relayed peers and their relays after the direct connections', () => {
-  const far = Array.from({ length: 25 }, (_, i) => (one + 100 + i) as PeerName);
-  const unicast = [{ dest: two, via: two }, ...far.map((dest) => ({ dest, via: two }))];
+  const far = Array.from({ length: 25 }, (_, i) => (HOST1_PEER + 100 + i) as PeerName);
+  const unicast = [
+    { dest: HOST2_PEER, via: HOST2_PEER },
+    ...far.map((dest) => ({ dest, via: HOST2_PEER })),
+  ];
   const status = mesh({ routes: { unicast, broadcast: [] } });
-  const page = statusPages.get('connections')?.(buildReport(input({ mesh: status }))) ?? '';
+  const page =
+    statusViews.get('connections')?.(buildReport(sampleReportInput({ mesh: status }))) ?? '';
   const rows = page.trimEnd().split('\n');
   assert.match(rows[1] ?? '', /^ {3}82:00:00:00:00:65\(\) +relayed by 82:00:00:00:00:02\(host2\)$/);
   assert.equal(rows.at(-1), '   and 5 more relayed peers');
@@ -79,7 +95,7 @@ test('lists relayed peers and their relays after the direct connections', () => 
 
 test('includes RTT and packet loss in the report, the status and the metrics', async () => {
   const link = {
-    peer: two,
+    peer: HOST2_PEER,
     roundTripMs: 0.3141,
     probes: 150,
     lost: 3,
@@ -90,13 +106,13 @@ test('includes RTT and packet loss in the report, the status and the metrics', a
   const measured = (change: { roundTripMs?: number | null; lost?: number }) => ({
     dataPlane: { ...dataPlane, links: [{ ...link, ...change }] },
   });
-  const report = buildReport(input(measured({})));
-  const page = statusPages.get('connections');
+  const report = buildReport(sampleReportInput(measured({})));
+  const page = statusViews.get('connections');
   assert.match(page?.(report) ?? '', / encrypted=true mtu=1414 rtt=0.314ms loss=2%\n$/);
-  const silent = buildReport(input(measured({ roundTripMs: null, lost: 150 })));
+  const silent = buildReport(sampleReportInput(measured({ roundTripMs: null, lost: 150 })));
   assert.match(page?.(silent) ?? '', / rtt=unknown loss=100%\n$/);
   assert.equal(silent.WeaveNet?.Connections[0]?.RoundTrip?.Milliseconds, null);
-  const text = await metrics(measured({}));
+  const text = await renderSampleMetrics(measured({}));
   for (const series of [
     'weave_peer_round_trip_seconds{peer="82:00:00:00:00:02"} 0.000314',
     'weave_peer_probes_total{peer="82:00:00:00:00:02",result="answered"} 996',
@@ -109,7 +125,7 @@ test('includes RTT and packet loss in the report, the status and the metrics', a
 test('the report has the same keys as Weave Net 2, in the same order', () => {
   const vectors = loadVectors<{ cases: { report: string }[] }>('status-pages.json');
   const original = JSON.parse(vectors.cases[4]?.report ?? '') as Report;
-  const ours = JSON.parse(reportJson(buildReport(input()))) as Report;
+  const ours = JSON.parse(reportJson(buildReport(sampleReportInput()))) as Report;
   const keys = (value: unknown): string[] => Object.keys(value as object);
   const known = keys(original).filter((key) => key !== 'IPAM' && key !== 'DNS');
   assert.deepEqual(keys(ours), [...known, 'WeaveNet']);
@@ -126,7 +142,7 @@ test('the report has the same keys as Weave Net 2, in the same order', () => {
 });
 
 test('the JSON report keeps 64-bit integers exact and encodes empty lists as null, except TrustedSubnets', () => {
-  const text = reportJson(buildReport(input({ mesh: mesh({ targets: [] }) })), 4);
+  const text = reportJson(buildReport(sampleReportInput({ mesh: mesh({ targets: [] }) })), 4);
   assert.ok(text.includes('"UID": 18446744073709551615'));
   assert.ok(text.includes('\n        "Targets": null,\n'));
   assert.ok(text.includes('\n        "TrustedSubnets": [],\n'));
@@ -160,7 +176,7 @@ test('reproduces recorded Weave Net 2 reports byte for byte', () => {
 
 test('exports the Weave Net 2 router metrics alongside the new ones', async () => {
   const failed = connection({ state: 'failed', overlay: null, attributes: {}, peer: null });
-  const text = await metrics({ mesh: mesh({ connections: [connection({}), failed] }) });
+  const text = await renderSampleMetrics({ mesh: mesh({ connections: [connection({}), failed] }) });
   for (const expected of [
     'weave_connections{encryption="yes",state="established",type="sleeve"} 1',
     'weave_connections{encryption="",state="established",type="sleeve"} 0',
@@ -171,9 +187,9 @@ test('exports the Weave Net 2 router metrics alongside the new ones', async () =
     'weave_bytes_total{peer="82:00:00:00:00:02",direction="received"} 2000',
     'weave_datagrams_total{peer="82:00:00:00:00:02",direction="sent"} 5',
     'weave_drops_total{reason="no-route"} 4',
-    'weave_seals_total 13',
-    'weave_opens_total 14',
-    'weave_key_changes_total 15',
+    'weave_datagrams_encrypted_total 13',
+    'weave_datagrams_decrypted_total 14',
+    'weave_rekeys_total 15',
     'weave_handshakes_total{result="accepted"} 2',
     'weave_mesh_events_total{event="gossip-sent"} 7',
     'weave_api_rejections_total{reason="foreign-origin"} 1',
@@ -188,16 +204,16 @@ test('exports the Weave Net 2 router metrics alongside the new ones', async () =
 });
 
 test('builds the report even if the data plane does not respond', async () => {
-  const report = buildReport(input({ dataPlane: null }));
+  const report = buildReport(sampleReportInput({ dataPlane: null }));
   assert.equal(report.WeaveNet?.DataPlane, null);
   assert.deepEqual(report.Router.MACs, []);
-  assert.ok((await metrics({ dataPlane: null })).includes('weave_connections{'));
+  assert.ok((await renderSampleMetrics({ dataPlane: null })).includes('weave_connections{'));
   const unknown: PeerName = parsePeerName('::9');
   const stray = {
     ...dataPlane,
     macs: [{ mac: parseMac('96:5b:87:6b:08:a4'), peer: unknown, ageMs: 0 }],
   };
-  assert.equal(buildReport(input({ dataPlane: stray })).Router.MACs?.[0]?.NickName, '');
+  assert.equal(buildReport(sampleReportInput({ dataPlane: stray })).Router.MACs?.[0]?.NickName, '');
 });
 
 test('escapes control characters in peer nicknames in the status and the report', () => {
@@ -206,26 +222,26 @@ test('escapes control characters in peer nicknames in the status and the report'
     nickname: evil,
     peers: [
       {
-        name: two,
+        name: HOST2_PEER,
         nickname: evil,
         uid: 1n,
         version: 1n,
         shortId: null,
         connections: [
-          { peer: one, nickname: evil, address: evil, outbound: true, established: false },
+          { peer: HOST1_PEER, nickname: evil, address: evil, outbound: true, established: false },
         ],
       },
     ],
     connections: [
-      connection({ peer: { name: two, nickname: evil } }),
+      connection({ peer: { name: HOST2_PEER, nickname: evil } }),
       connection({ state: 'failed', lastError: { code: 'c', text: evil }, overlayReason: evil }),
     ],
     warnings: [evil],
     targets: [evil],
   });
-  const report = buildReport(input({ mesh: status, health: [evil] }));
-  const pages = [...statusPages.values()].map((render) => render(report) ?? '');
-  const texts = [statusPage(report), ...pages, reportJson(report, 4)].join('');
+  const report = buildReport(sampleReportInput({ mesh: status, health: [evil] }));
+  const pages = [...statusViews.values()].map((render) => render(report) ?? '');
+  const texts = [renderStatus(report), ...pages, reportJson(report, 4)].join('');
   assert.ok(texts.includes('\\u001b[2J'));
   // The only remaining control characters are the output's own newlines.
   assert.doesNotMatch(texts.replaceAll('\n', ''), /[\p{Cc}\u202e]/u);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import { RequestError } from '../../../../core/errors.js';
-import { mapOf, presentLists } from '../../../../core/exact-json.js';
+import { keepEmptyLists, toGoMap } from '../../../../core/exact-json.js';
 import { runTemplate } from '../../../../router/report/template.js';
 
 const report = {
@@ -13,8 +13,8 @@ const report = {
     UID: 9856658877133865692n,
     Targets: ['a', 'b'],
     None: [],
-    TrustedSubnets: presentLists([]),
-    Attrs: mapOf({ name: 'sleeve', mtu: 1438 }),
+    TrustedSubnets: keepEmptyLists([]),
+    Attrs: toGoMap({ name: 'sleeve', mtu: 1438 }),
     Peers: [
       { Name: 'p1', Connections: ['x', 'y'] },
       { Name: 'p2', Connections: [] },

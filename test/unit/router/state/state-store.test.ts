@@ -29,21 +29,21 @@ test('the state store starts empty and restores saved state when reopened', asyn
   const store = makeStore(t);
   assert.deepEqual(store.load().targets, []);
   store.update({ peerName: '82:00:00:00:00:01', targets: ['192.0.2.1', 'host2:6000'] });
-  store.update({ passedTests: ['x'] });
+  store.update({ passedSelfTests: ['x'] });
   await store.flush();
   const again = reopen(store).load();
   assert.deepEqual(again, {
     peerName: '82:00:00:00:00:01',
     targets: ['192.0.2.1', 'host2:6000'],
     neighbours: [],
-    givenTargets: [],
+    configuredTargets: [],
     exposures: null,
     rules: [],
     routes: [],
     range: null,
-    passedTests: ['x'],
+    passedSelfTests: ['x'],
     memberNicknames: {},
-    lostName: null,
+    nameConflict: null,
     record: { events: [], hosts: {}, version: '', passwordId: '' },
   });
   assert.equal(statSync(store.path).mode & 0o777, 0o600);

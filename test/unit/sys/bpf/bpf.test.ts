@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { BpfMap, BpfProgram, mapsOfProgram } from '../../../../sys/bpf/bpf.js';
+import { BpfMap, BpfProgram, openProgramMaps } from '../../../../sys/bpf/bpf.js';
 import { BpfAssembler } from '../../../../sys/bpf/bpf-assembler.js';
-import { declare, libc } from '../../../../sys/libc.js';
+import { declareCFunction, libc } from '../../../../sys/libc.js';
 import { Memory } from '../../../../sys/memory.js';
 import { RouteNetlink } from '../../../../sys/netlink/rtnetlink.js';
 import {
@@ -54,7 +54,7 @@ function countingProgram(t: TestContext): { map: BpfMap; program: BpfProgram } {
 
 /** Starts a timer that sends SIGALRM to this process periodically. */
 function startAlarms(t: TestContext, intervalMicros: number): void {
-  const setitimer = declare<(which: number, value: number, old: number) => number>(
+  const setitimer = declareCFunction<(which: number, value: number, old: number) => number>(
     'int setitimer(int, uintptr_t, uintptr_t)',
   );
   const set = (micros: number): void => {
@@ -165,7 +165,7 @@ test('an eBPF program can be attached to an interface, inspected, replaced and d
     const [first] = attachedPrograms(index, 'in');
     assert.equal(first?.name, 'test_count');
     assert.deepEqual(attachedPrograms(index, 'out'), []);
-    const maps = mapsOfProgram(first?.id ?? 0);
+    const maps = openProgramMaps(first?.id ?? 0);
     assert.deepEqual(
       maps.map(({ name, shape }) => [name, shape.valueBytes]),
       [['test_lengths', 8]],

@@ -10,7 +10,7 @@ import fc from 'fast-check';
 import type { AeadFactory } from '../../../../core/crypto/datagram-ciphers.js';
 import { aegisAead } from '../../../../sys/crypto/aegis.js';
 import { CallList } from '../../../../sys/crypto/call-list.js';
-import { processAead } from '../../../../sys/crypto/libcrypto.js';
+import { opensslAead } from '../../../../sys/crypto/libcrypto.js';
 import { loadAead } from '../../../../sys/crypto/load-aead.js';
 import { portableAead } from '../../../../sys/crypto/node-crypto.js';
 import { openAegis } from './libaegis.js';
@@ -26,8 +26,8 @@ const OFFSET = 21;
  * native calls.
  */
 const available: AeadFactory[] = [
-  processAead(),
-  processAead(() => new CallList(false)),
+  opensslAead(),
+  opensslAead(() => new CallList(false)),
   portableAead(),
   aegisAead(),
   aegisAead(() => new CallList(false)),
@@ -61,7 +61,7 @@ function reference(sealed: Uint8Array, library: string): Uint8Array {
 }
 
 test('the OpenSSL library inside Node can be called directly', () => {
-  assert.match(processAead()?.library ?? '', /^OpenSSL 3/);
+  assert.match(opensslAead()?.library ?? '', /^OpenSSL 3/);
   assert.notEqual(loadAead().library, 'node:crypto');
 });
 
@@ -80,7 +80,7 @@ test('sealing and opening a batch gives the same result as processing each datag
       const single = group.slice();
       const bytesOf = (i: number): number => (i === count - 1 ? lastBytes : 100);
       const fullBytes = count === 1 ? lastBytes : 100;
-      sealer.sealGroup(group, OFFSET, count, STRIDE, fullBytes, lastBytes);
+      sealer.sealBatch(group, OFFSET, count, STRIDE, fullBytes, lastBytes);
       const reference = otherOf(library).makeSealer(KEY, SALT, CONTEXT);
       for (let i = 0; i < count; i++) reference.seal(single, OFFSET + i * STRIDE, bytesOf(i));
       assert.ok(Buffer.from(group).equals(single), `${library}, ${count}`);
@@ -92,7 +92,7 @@ test('sealing and opening a batch gives the same result as processing each datag
       const at = OFFSET + forged * STRIDE + 9;
       group[at] = (group[at] as number) ^ 1;
       const results = new Uint8Array(64).fill(9);
-      opener.openGroup(group, OFFSET, count, STRIDE, fullBytes + 24, lastBytes + 24, results);
+      opener.openBatch(group, OFFSET, count, STRIDE, fullBytes + 24, lastBytes + 24, results);
       for (let i = 0; i < count; i++) {
         assert.equal(results[i], i === forged ? 0 : 1, `${library}, ${i} of ${count}`);
         if (i === forged) continue;
@@ -120,10 +120,10 @@ test('interleaving batches with different keys does not mix up cipher state', ()
         const references = keys.map((key) => otherOf(library).makeOpener(key, SALT, CONTEXT));
         for (const { key, count } of steps) {
           const group = new Uint8Array(count * STRIDE).fill(key);
-          sealers[key]?.sealGroup(group, 0, count, STRIDE, 30, 20);
+          sealers[key]?.sealBatch(group, 0, count, STRIDE, 30, 20);
           const copy = group.slice();
           const results = new Uint8Array(count);
-          openers[key]?.openGroup(group, 0, count, STRIDE, 54, 44, results);
+          openers[key]?.openBatch(group, 0, count, STRIDE, 54, 44, results);
           assert.ok(
             results.every((result) => result === 1),
             library,
@@ -257,10 +257,10 @@ test('the AEAD wrappers reject offsets and lengths that are out of bounds', () =
       [3, 21_000],
       [2, -1],
     ] as const) {
-      assert.throws(() => sealer.sealGroup(buffer, 0, count, stride, 16, 16), RangeError);
-      assert.throws(() => opener.openGroup(buffer, 0, count, stride, 40, 40, results), RangeError);
+      assert.throws(() => sealer.sealBatch(buffer, 0, count, stride, 16, 16), RangeError);
+      assert.throws(() => opener.openBatch(buffer, 0, count, stride, 40, 40, results), RangeError);
     }
-    assert.throws(() => sealer.sealGroup(huge, 0, 65, 40, 16, 16), RangeError);
+    assert.throws(() => sealer.sealBatch(huge, 0, 65, 40, 16, 16), RangeError);
     assert.throws(() => sealer.seal(huge, 0, MAX_PLAINTEXT + 1), RangeError);
     assert.throws(() => opener.open(huge, 0, MAX_PLAINTEXT + 25), RangeError);
     assert.throws(() => makeSealer(KEY.subarray(1), SALT, CONTEXT), RangeError);

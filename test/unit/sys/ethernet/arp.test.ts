@@ -10,7 +10,7 @@ import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
 import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../sys/socket.js';
 import { requireNetns } from '../../../support/requirements.js';
-import { addNetns, cable } from '../netns-lab.js';
+import { addNetns, addVethPair } from '../netns-lab.js';
 
 const ARP_HEX =
   'ffffffffffff0a0b0c0d0e0f0806000108000604000' + '10a0b0c0d0e0f0a20000100000000000' + '00a200001';
@@ -24,7 +24,7 @@ test('a gratuitous ARP packet has the format specified by RFC 5227', () => {
 test('a gratuitous ARP packet reaches the other end of a veth pair', (t) => {
   if (!requireNetns(t)) return;
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
-  cable(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24');
+  addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24');
   const ETH_P_ARP_BE = 0x0608;
   const listener = withNetns(right.path, () =>
     libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, ETH_P_ARP_BE),

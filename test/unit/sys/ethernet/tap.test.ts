@@ -15,7 +15,7 @@ import { Memory } from '../../../../sys/memory.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
 import { requireNetns, requireTun } from '../../../support/requirements.js';
-import { addNetns, cable, sysctl, type TestNetns } from '../netns-lab.js';
+import { addNetns, addVethPair, sysctl, type TestNetns } from '../netns-lab.js';
 
 function openIn(netns: TestNetns, name: string, persist?: boolean): Tap {
   const options = persist === undefined ? { name } : { name, persist };
@@ -44,7 +44,7 @@ test('frames pass in both directions between a TAP device and a workload on the 
   if (!requireTun(t) || !requireNetns(t)) return;
   const host = addNetns(t, 'host');
   const workload = addNetns(t, 'wl');
-  cable(host, 'v0', null, workload, 'v1', '10.9.0.2/24');
+  addVethPair(host, 'v0', null, workload, 'v1', '10.9.0.2/24');
   const tap = openIn(host, 'wtap');
   t.after(() => tap.close());
   assert.equal(tap.name, 'wtap');

@@ -41,7 +41,7 @@ for (const { family, prefix, bits } of [
       assert.equal((await lab.exec(netns, argv)).code, 0);
     };
     const forget = (...numbers: number[]): number =>
-      conntrack.forget(new Set(numbers.map((n) => parseIp(`${prefix}${n}`))));
+      conntrack.deleteEntries(new Set(numbers.map((n) => parseIp(`${prefix}${n}`))));
     await open(1, 2);
     await open(2, 4);
     await open(1, 9);

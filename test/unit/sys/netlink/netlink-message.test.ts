@@ -9,7 +9,7 @@ import {
   NLM_F_REQUEST,
   parseAttributes,
   parseMessages,
-  textOf,
+  parseStringAttribute,
 } from '../../../../sys/netlink/netlink-message.js';
 
 test('a netlink request to bring a link up is encoded as described in rtnetlink(7)', () => {
@@ -45,7 +45,7 @@ test('netlink messages and attributes survive a round trip', () => {
       }
     }),
   );
-  assert.equal(textOf(Buffer.from('name\0rest')), 'name');
+  assert.equal(parseStringAttribute(Buffer.from('name\0rest')), 'name');
 });
 
 test('the netlink parsers throw only DecodeError on random input', () => {

@@ -1,7 +1,7 @@
 /** Tests netlink dumps that are interrupted by concurrent changes (NLM_F_DUMP_INTR). */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { readWhole } from '../../../../sys/netlink/netlink.js';
+import { readConsistentDump } from '../../../../sys/netlink/netlink.js';
 import {
   type NetlinkMessage,
   NLM_F_DUMP_INTR,
@@ -27,7 +27,7 @@ test('an interrupted netlink dump is retried until it is consistent', () => {
     [a, end],
   ];
   assert.deepEqual(
-    readWhole(() => readings.shift() ?? []),
+    readConsistentDump(() => readings.shift() ?? []),
     [a, b, end],
   );
   assert.equal(readings.length, 1);
@@ -35,7 +35,10 @@ test('an interrupted netlink dump is retried until it is consistent', () => {
 
 test('a netlink dump that is always interrupted returns the last result after limited retries', () => {
   let readings = 0;
-  const last = readWhole(() => [message(RTM_NEWLINK, `${++readings}`, NLM_F_DUMP_INTR), end]);
+  const last = readConsistentDump(() => [
+    message(RTM_NEWLINK, `${++readings}`, NLM_F_DUMP_INTR),
+    end,
+  ]);
   assert.equal(last[0]?.body.toString(), `${readings}`);
   assert.ok(readings > 1 && readings < 20);
 });

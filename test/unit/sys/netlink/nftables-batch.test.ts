@@ -1,11 +1,11 @@
 /** Tests nftables transactions whose netlink reply is lost. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Received } from '../../../../sys/netlink/netfilter-socket.js';
+import type { NetlinkReceiveResult } from '../../../../sys/netlink/netfilter-socket.js';
 import { NftablesBatch } from '../../../../sys/netlink/nftables-batch.js';
 
 test('an nftables transaction fails with ENOBUFS if the kernel drops its reply', () => {
-  const answers: Received[] = ['lost', 'nothing'];
+  const answers: NetlinkReceiveResult[] = ['lost', 'nothing'];
   const socket = { send: () => undefined, receive: () => answers.shift() ?? 'nothing' };
   const batch = new NftablesBatch(2).addTable('weave');
   assert.throws(() => batch.commit(socket, 'rules'), { code: 'ENOBUFS' });

@@ -11,7 +11,7 @@ import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
 import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../sys/socket.js';
 import { requireNetns } from '../../../support/requirements.js';
-import { addNetns, cable, sysctl } from '../netns-lab.js';
+import { addNetns, addVethPair, sysctl } from '../netns-lab.js';
 
 const ETH_P_ARP_BE = 0x0608;
 const WAIT_MS = 500;
@@ -19,7 +19,7 @@ const WAIT_MS = 500;
 test('announcing a link sends a gratuitous ARP for its address', (t) => {
   if (!requireNetns(t)) return;
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
-  cable(left, 'e0', '10.8.0.1/24', right, 'e0', null);
+  addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', null);
   const listener = withNetns(right.path, () =>
     libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, ETH_P_ARP_BE),
   );
@@ -70,7 +70,7 @@ for (const { family, own, gateway, far, any } of [
   test(`IPv${family} addresses, routes and policy rules can be added, listed and deleted`, (t) => {
     if (!requireNetns(t)) return;
     const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
-    cable(left, 'e0', null, right, 'e0', null);
+    addVethPair(left, 'e0', null, right, 'e0', null);
     const netlink = withNetns(left.path, () => new RouteNetlink());
     t.after(() => netlink.close());
     const device = netlink.link('e0').index;
@@ -104,9 +104,9 @@ for (const { family, own, gateway, far, any } of [
       priority: 100,
       source: cidr,
       destination: parseCidr(any),
-      isOwn: true,
+      isLocalOrigin: true,
       table: 7777,
-      longerThan: 3,
+      suppressPrefixLength: 3,
       protocol: 99,
     };
     const count = netlink.rules(family).length;

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { type Ip, ipFromBytes } from '../../../../core/ip.js';
 import { SocketAddress } from '../../../../core/socket-address.js';
 import { Memory, SOCKADDR_BYTES } from '../../../../sys/memory.js';
-import { Senders } from '../../../../sys/udp/senders.js';
+import { SenderAddressCache } from '../../../../sys/udp/senders.js';
 
 /** Returns a distinct IP address for each number from 0 to 65535. */
 const senderIp = (number: number, isIpv6: boolean): Ip =>
@@ -16,7 +16,7 @@ const senderIp = (number: number, isIpv6: boolean): Ip =>
   );
 
 test('the sender cache returns the correct address even when flooded with new senders', () => {
-  const [senders, memory] = [new Senders(), new Memory(SOCKADDR_BYTES)];
+  const [senders, memory] = [new SenderAddressCache(), new Memory(SOCKADDR_BYTES)];
   const find = (ip: Ip, port: number): SocketAddress => {
     memory.setSocketAddress(0, SocketAddress.of({ ip, port }));
     return senders.find(memory, 0);

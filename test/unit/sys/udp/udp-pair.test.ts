@@ -4,18 +4,18 @@ import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { type Family, type Ip, parseIp } from '../../../../core/ip.js';
-import { SocketAddress, type Way } from '../../../../core/socket-address.js';
+import { SocketAddress, type UnderlayPath } from '../../../../core/socket-address.js';
 import { Errno } from '../../../../sys/libc.js';
 import { Memory } from '../../../../sys/memory.js';
 import { withNetns } from '../../../../sys/netns.js';
 import { PollSet } from '../../../../sys/poll.js';
 import { SOL_SOCKET, setIntOption } from '../../../../sys/socket.js';
+import { GsoFailureTracker } from '../../../../sys/udp/gso-failures.js';
 import { ReceiveBatch } from '../../../../sys/udp/receive-batch.js';
-import { RefusedGroups } from '../../../../sys/udp/refused-groups.js';
 import { SendBatch } from '../../../../sys/udp/send-batch.js';
 import { ANY_ADDRESS, pathMtu, sourceAddress, UdpPair } from '../../../../sys/udp/udp-pair.js';
 import { requireIpv6, requireNetns } from '../../../support/requirements.js';
-import { addNetns, cable, sysctl } from '../netns-lab.js';
+import { addNetns, addVethPair, sysctl } from '../netns-lab.js';
 
 const FAMILIES = [4, 6] as const;
 const LOOPBACK = { 4: parseIp('127.0.0.1'), 6: parseIp('::1') };
@@ -30,7 +30,7 @@ const none = (): void => assert.fail('a send failed');
 const open = (family: Family, port = 0, gro = true): UdpPair =>
   UdpPair.open({ port, address: ANY_ADDRESS[family], gro });
 
-const way = (ip: Ip, port: number, source: Ip | null = null): Way => ({
+const way = (ip: Ip, port: number, source: Ip | null = null): UnderlayPath => ({
   remote: SocketAddress.of({ ip, port }),
   source: source && SocketAddress.of({ ip: source, port: 0 }),
 });
@@ -186,9 +186,9 @@ test('UDP GSO can be disabled for one connection without affecting others', (t) 
     assert.equal(receive(b, 4).length, 4);
     return batch.counters.messages - before;
   };
-  batch.setSingle(1, true);
+  batch.setGsoDisabled(1, true);
   assert.deepEqual([messages(1), messages(2)], [4, 1]);
-  batch.setSingle(1, false);
+  batch.setGsoDisabled(1, false);
   assert.equal(messages(1), 1);
 });
 
@@ -202,7 +202,7 @@ for (const family of FAMILIES) {
     const batch = new SendBatch(a.plainFd, 8);
     const ways = [b, c].map(({ port }) => way(LOOPBACK[family], port));
     for (const [index, size] of sizes.entries()) {
-      const to = ways[index % 2] as Way;
+      const to = ways[index % 2] as UnderlayPath;
       batch.add(memory.address + (offsets[index] as number), size, size, to, 1);
     }
     // The short datagram ends its GSO batch, so a third message is needed.
@@ -223,7 +223,7 @@ for (const family of FAMILIES) {
     const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
     const [here, there] = ENDS[family];
     const length = PREFIX[family];
-    cable(left, 'e0', `${here}/${length}`, right, 'e0', `${there}/${length}`, 1300);
+    addVethPair(left, 'e0', `${here}/${length}`, right, 'e0', `${there}/${length}`, 1300);
     const a = withNetns(left.path, () => open(family, 6783));
     t.after(() => a.close());
     const { memory, offsets } = filled([1400, 1400, 1400, 1400]);
@@ -243,7 +243,7 @@ for (const family of FAMILIES) {
     const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
     const [here, there] = ENDS[family];
     const length = PREFIX[family];
-    cable(left, 'e0', `${here}/${length}`, right, 'e0', `${there}/${length}`, 1300);
+    addVethPair(left, 'e0', `${here}/${length}`, right, 'e0', `${there}/${length}`, 1300);
     left.ip('addr', 'add', family === 4 ? '10.8.0.9/24' : 'fd08::9/64', 'dev', 'e0');
     const source = parseIp(family === 4 ? '10.8.0.9' : 'fd08::9');
     const a = withNetns(left.path, () => open(family, 6783));
@@ -313,7 +313,7 @@ for (const family of FAMILIES) {
 test('source address selection prefers a stable address over a temporary IPv6 address', (t) => {
   if (!requireNetns(t) || !requireIpv6(t)) return;
   const [left, right] = [addNetns(t, 'l'), addNetns(t, 'r')];
-  cable(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24');
+  addVethPair(left, 'e0', '10.8.0.1/24', right, 'e0', '10.8.0.2/24');
   assert.equal(
     withNetns(left.path, () => sourceAddress(parseIp('10.8.0.2'))),
     '10.8.0.1',
@@ -349,11 +349,11 @@ test('GSO is disabled for one minute only for a destination where it keeps faili
   const batch = new SendBatch(a.dfFd, 8, true, () => nowMs);
   const { memory } = filled([500, 500]);
   const [one, other] = [LOOPBACK[4], parseIp('127.0.0.9')].map((ip) => way(ip, b.port)) as [
-    Way,
-    Way,
+    UnderlayPath,
+    UnderlayPath,
   ];
   /** Sends two datagrams and returns the number of messages that were needed. */
-  const send = (to: Way): number => {
+  const send = (to: UnderlayPath): number => {
     const before = batch.counters.messages;
     batch.add(memory.address, 500, 500, to, 1);
     batch.add(memory.address + 500, 500, 500, to, 1);
@@ -375,14 +375,14 @@ test('GSO is disabled for one minute only for a destination where it keeps faili
 });
 
 test('the list of destinations where GSO failed is bounded and its entries expire', () => {
-  const refused = new RefusedGroups();
+  const refused = new GsoFailureTracker();
   const host = (number: number): Ip => parseIp(`10.0.${number >> 8}.${number & 255}`);
   assert.equal(refused.any, false);
   for (let round = 0; round < 4; round++) {
-    for (let number = 0; number < 64; number++) refused.note(host(number), round);
+    for (let number = 0; number < 64; number++) refused.record(host(number), round);
   }
   for (let number = 0; number < 64; number++) assert.equal(refused.has(host(number), 10), true);
-  refused.note(host(1000), 10);
+  refused.record(host(1000), 10);
   assert.equal(refused.has(host(0), 10), false, 'the oldest is forgotten');
   assert.equal(refused.has(host(1), 10), true);
   assert.equal(refused.has(host(1000), 10), false, 'one refusal is not enough');

@@ -8,7 +8,7 @@ import { test } from 'node:test';
 import { type Ip, parseCidr, parseIp } from '../../../../core/ip.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { Mac } from '../../../../core/mac.js';
-import type { ArpAnswer } from '../../../../sys/ethernet/arp-probe.js';
+import type { ArpReply } from '../../../../sys/ethernet/arp-probe.js';
 import { AddressProbes, type ProbeSocket } from '../../../../workloads/addresses/address-probes.js';
 import { newHealth, testEnv } from '../../../support/env.js';
 import { nextIp } from '../../../support/next-ip.js';
@@ -21,14 +21,14 @@ const nextOf = (address: Ip) => (count: number) =>
 function rig() {
   const state = { asked: [] as Ip[], used: new Set<Ip>(), isBroken: false, opened: 0 };
   const clock = { ms: 0 };
-  let answers: ArpAnswer[] = [];
+  let answers: ArpReply[] = [];
   const fail = (): void => {
     if (state.isBroken) throw new Error('ENXIO');
   };
   const open = (): ProbeSocket => {
     state.opened++;
     return {
-      ask: (address) => {
+      probe: (address) => {
         fail();
         state.asked.push(address);
         if (state.used.has(address)) answers.push({ address, mac: MAC });
@@ -43,14 +43,18 @@ function rig() {
   const warnings: string[] = [];
   const health = newHealth({ ...silentLogger, warn: (text) => warnings.push(text) });
   const probes = new AddressProbes('weave', {
-    host: { routes: { machineWith: (ip) => (ip === '192.0.2.7' ? 'this host on "eth0"' : null) } },
+    host: {
+      routes: {
+        describeUnderlayOwner: (ip) => (ip === '192.0.2.7' ? 'this host on "eth0"' : null),
+      },
+    },
     env: testEnv({ clock: { nowMs: () => clock.ms, wallMs: () => 0 }, health }),
     open,
     sleep: async (ms) => {
       clock.ms += ms;
     },
   });
-  const late = (answer: ArpAnswer): void => {
+  const late = (answer: ArpReply): void => {
     answers = [answer];
     probes.collect();
   };
@@ -61,24 +65,24 @@ test('an unanswered ARP probe means the address is free, and the next candidates
   const { state, clock, probes } = rig();
   const third = nextIp(FIRST, 2);
   state.used.add(third);
-  assert.equal(await probes.whoUses(FIRST, nextOf(FIRST)), null);
+  assert.equal(await probes.findOwner(FIRST, nextOf(FIRST)), null);
   assert.equal(state.asked.length, 5);
   const beganMs = clock.ms;
   const second = nextIp(FIRST, 1);
-  assert.equal(await probes.whoUses(second, nextOf(second)), null);
-  assert.equal(await probes.whoUses(third, nextOf(third)), MAC);
+  assert.equal(await probes.findOwner(second, nextOf(second)), null);
+  assert.equal(await probes.findOwner(third, nextOf(third)), MAC);
   assert.ok(clock.ms === beganMs, 'without another wait');
   // Probe results expire.
   state.used.clear();
   clock.ms += 60_000;
-  assert.equal(await probes.whoUses(third), null);
+  assert.equal(await probes.findOwner(third), null);
 });
 
 test('a burst of allocations probes each address only once, with limited lookahead', async () => {
   const { state, probes } = rig();
   for (let count = 0; count < 200; count++) {
     const address = nextIp(FIRST, count);
-    await probes.whoUses(address, nextOf(address));
+    await probes.findOwner(address, nextOf(address));
   }
   assert.equal(new Set(state.asked).size, state.asked.length, 'each once');
   assert.ok(state.asked.length < 400);
@@ -86,12 +90,12 @@ test('a burst of allocations probes each address only once, with limited lookahe
 
 test('only a late ARP reply for a probed address triggers the late-reply callback', async () => {
   const { state, probes, late } = rig();
-  const lateReplies: ArpAnswer[] = [];
-  probes.onLateAnswer = (answer) => lateReplies.push(answer);
+  const lateReplies: ArpReply[] = [];
+  probes.onLateReply = (answer) => lateReplies.push(answer);
   state.used.add(FIRST);
-  assert.equal(await probes.whoUses(FIRST), MAC);
+  assert.equal(await probes.findOwner(FIRST), MAC);
   const second = nextIp(FIRST, 1);
-  assert.equal(await probes.whoUses(second), null);
+  assert.equal(await probes.findOwner(second), null);
   assert.deepEqual(lateReplies, []);
   late({ address: second, mac: MAC });
   late({ address: nextIp(FIRST, 9), mac: MAC });
@@ -101,12 +105,12 @@ test('only a late ARP reply for a probed address triggers the late-reply callbac
 test('a missing bridge raises one warning and does not block address allocation', async () => {
   const { state, probes, warnings } = rig();
   state.isBroken = true;
-  assert.equal(await probes.whoUses(FIRST), null);
-  assert.equal(await probes.whoUses(FIRST), null);
+  assert.equal(await probes.findOwner(FIRST), null);
+  assert.equal(await probes.findOwner(FIRST), null);
   assert.equal(warnings.length, 1);
   state.isBroken = false;
   state.used.add(FIRST);
-  assert.equal(await probes.whoUses(FIRST), MAC);
+  assert.equal(await probes.findOwner(FIRST), MAC);
 });
 
 test('a workload cannot request an underlay address of the host', async () => {

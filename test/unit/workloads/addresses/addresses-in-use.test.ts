@@ -4,14 +4,14 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { formatCidr, parseCidr, parseIp } from '../../../../core/ip.js';
 import { formatIpv4, toCidr, toIpv4Cidr } from '../../../../core/ipv4.js';
-import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { Mac } from '../../../../core/mac.js';
 import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
 import {
-  filedHolders,
+  findConfiguredAddresses,
   findPreClaims,
-  findUsed,
   type InspectedHost,
+  storedAddressOwners,
 } from '../../../../workloads/addresses/addresses-in-use.js';
 
 type Workload = readonly [ident: string, portName: string, cidrs: readonly string[]];
@@ -52,7 +52,7 @@ const filedAs = (holders: Readonly<Record<string, string>>) =>
     ]),
   );
 
-const twins = new Ipv6Twins(parseCidr('fd00:1:2::/96'));
+const twins = new Ipv6Mapping(parseCidr('fd00:1:2::/96'));
 
 async function claimed(
   found: InspectedHost,
@@ -74,7 +74,7 @@ test('addresses that a pod assigned to itself are not claimed at startup', async
 
 test('an address leased to a container engine is not tied to its container, even if IPAM state is lost', async () => {
   const found = host([['c1', 'vethwepg1', ['10.32.0.7/12']]]);
-  const { claims } = await findPreClaims(found, filedHolders(null, ['10.32.0.7/12']), twins);
+  const { claims } = await findPreClaims(found, storedAddressOwners(null, ['10.32.0.7/12']), twins);
   const leased = {
     ident: '10.32.0.7',
     cidr: toIpv4Cidr(parseCidr('10.32.0.7/12')),
@@ -82,7 +82,7 @@ test('an address leased to a container engine is not tied to its container, even
   };
   assert.deepEqual(claims.slice(1), [leased]);
   const owned = [{ ident: 'c1', watched: true, cidrs: [[leased.cidr.address, 12]] }];
-  const filed = filedHolders({ owned } as unknown as IpamSnapshot, ['10.32.0.7/12']);
+  const filed = storedAddressOwners({ owned } as unknown as IpamSnapshot, ['10.32.0.7/12']);
   assert.equal(
     filed.get(formatIpv4(leased.cidr.address))?.ident,
     'c1',
@@ -128,5 +128,8 @@ test('a derived IPv6 address is claimed once, as its IPv4 address', async () => 
   ];
   const found = host(workloads, { vethwepl2: ['fd00:1:2::a20:8'] });
   assert.deepEqual(await claimed(found, new Map()), ['c1 10.32.0.7/12', 'cni-2 10.32.0.8/12']);
-  assert.deepEqual((await findUsed(found, twins)).get('cni-2'), ['10.32.0.8', '10.32.0.9']);
+  assert.deepEqual((await findConfiguredAddresses(found, twins)).get('cni-2'), [
+    '10.32.0.8',
+    '10.32.0.9',
+  ]);
 });

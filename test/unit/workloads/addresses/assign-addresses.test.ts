@@ -3,22 +3,22 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ip.js';
-import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import {
-  Addressing,
-  type AddressingDeps,
+  AddressAssigner,
+  type AddressAssignerDeps,
 } from '../../../../workloads/addresses/assign-addresses.js';
 import { testEnv } from '../../../support/env.js';
 
 test('a workload keeps its interface when one address is attached while another is detached', async () => {
   let present = ['10.2.1.1/24'];
   let finish = (): void => {};
-  const addressing = new Addressing({
+  const addressing = new AddressAssigner({
     ipam: null,
-    host: { routes: { clashes: () => [] } },
+    host: { routes: { conflicts: () => [] } },
     probes: { expectUnused: async () => {} },
     env: testEnv(),
-    twins: new Ipv6Twins(null),
+    twins: new Ipv6Mapping(null),
     workloads: {
       expect: () => {},
       identify: async () => ({ id: 'blue', portName: 'p1', addresses: present.map(parseCidr) }),
@@ -36,7 +36,7 @@ test('a workload keeps its interface when one address is attached while another 
         return cidrs;
       },
     },
-  } as unknown as AddressingDeps);
+  } as unknown as AddressAssignerDeps);
   const attaching = addressing.attach('blue', ['10.2.1.2/24'], { multicastRoute: false });
   await new Promise(setImmediate);
   const detaching = addressing.detach('blue', ['10.2.1.1/24']);

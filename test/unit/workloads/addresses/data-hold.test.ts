@@ -20,8 +20,8 @@ test('traffic is held until renumbering finishes, even if a later conflict check
     onPending: () => {},
     topology: { peers: new Map() },
     canReach: () => false,
-    isNameInDoubt: () => false,
-    isExcused: () => false,
+    mayHaveNameConflict: () => false,
+    isAbsenceExpected: () => false,
   } as unknown as Mesh;
   const clock = { nowMs: () => 0, wallMs: () => 0 };
   const deps = { mesh, env: testEnv({ clock }) };
@@ -40,7 +40,7 @@ test('traffic is held until renumbering finishes, even if a later conflict check
       dbPrefix: '/nowhere/',
       keepSources: false,
     },
-    { ...deps, probes: {}, hostModules: {} } as unknown as AddressServiceDeps,
+    { ...deps, probes: {}, hostDeps: {} } as unknown as AddressServiceDeps,
   );
   let finish = (): void => {};
   const replace = (): Promise<void> => new Promise((resolve) => (finish = resolve));

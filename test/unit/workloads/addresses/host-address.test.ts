@@ -2,22 +2,25 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseCidr } from '../../../../core/ipv4.js';
-import { type MeshFacts, nextStep } from '../../../../workloads/addresses/host-address.js';
+import {
+  type MeshSummary,
+  nextHostAddressStep,
+} from '../../../../workloads/addresses/host-address.js';
 
 const ipam = (range: string, subnet = range) => ({
   universe: parseCidr(range),
   defaultSubnet: parseCidr(subnet),
 });
-const ALONE: MeshFacts = { targets: 0, hosts: 1, hasOriginals: false };
+const ALONE: MeshSummary = { targets: 0, hosts: 1, hasLegacyPeers: false };
 
 test('a new host gets an overlay address unless legacy peers are present or the range is too small', () => {
-  const kind = (facts: Partial<MeshFacts>, range = '10.32.0.0/12', subnet = range): string =>
-    nextStep(null, ipam(range, subnet), { ...ALONE, ...facts }).kind;
+  const kind = (facts: Partial<MeshSummary>, range = '10.32.0.0/12', subnet = range): string =>
+    nextHostAddressStep(null, ipam(range, subnet), { ...ALONE, ...facts }).kind;
   assert.equal(kind({}), 'take');
   // Wait for a connection, because another peer may own the whole range.
   assert.equal(kind({ targets: 1 }), 'wait');
   assert.equal(kind({ targets: 1, hosts: 2 }), 'take');
-  assert.equal(kind({ hosts: 2, hasOriginals: true }), 'rest');
+  assert.equal(kind({ hosts: 2, hasLegacyPeers: true }), 'rest');
   // Hosts may use at most one in 16 addresses.
   assert.equal(kind({ hosts: 16 }, '10.32.0.0/24'), 'take');
   assert.equal(kind({ hosts: 17 }, '10.32.0.0/24'), 'rest');
@@ -28,6 +31,6 @@ test('no overlay address is assigned automatically if the host has stored expose
   const exposure = { cidr: '10.32.0.1/12', masquerade: false, automatic: true };
   // `weave hide` leaves an empty list.
   for (const stored of [[], [exposure]]) {
-    assert.equal(nextStep(stored, ipam('10.32.0.0/12'), ALONE).kind, 'rest');
+    assert.equal(nextHostAddressStep(stored, ipam('10.32.0.0/12'), ALONE).kind, 'rest');
   }
 });

@@ -8,9 +8,9 @@ import { silentLogger } from '../../../../core/log.js';
 import { parsePeerName } from '../../../../core/peer-name.js';
 import { Allocator } from '../../../../ipam/allocator.js';
 import { IpamRunner } from '../../../../ipam/io/runner.js';
-import { readClocks } from '../../../../ipam/io/standstill.js';
-import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
+import { readClocks } from '../../../../ipam/io/stall-detection.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
+import { createApiHandler, routesForListener } from '../../../../router/http/request-handler.js';
 import { systemRandom } from '../../../../sys/random.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
@@ -45,8 +45,8 @@ function startSinglePeerRunner(): IpamRunner {
         isReachable: (peer) => peer === self.name,
         targetCount: () => 0,
         isCloned: () => false,
-        isExcused: () => false,
-        admitsOriginals: () => true,
+        isAbsenceExpected: () => false,
+        admitsLegacyPeers: () => true,
       },
     },
   );
@@ -71,8 +71,8 @@ test('IPAM API responses match those recorded from Weave Net 2', async (t) => {
   };
   const defaultSubnet = toCidr(parseCidr('10.32.0.0/12'));
   const ipam = { defaultSubnet, keepsSources: false, runner, expectRunning };
-  const routes = routesOn('control', Object.assign(control, { ipam }).routes());
-  const app = answerApi(routes, {}, { counters: new ApiCounters(), log: silentLogger });
+  const routes = routesForListener('control', Object.assign(control, { ipam }).routes());
+  const app = createApiHandler(routes, {}, { counters: new ApiCounters(), log: silentLogger });
   const { calls } = loadVectors<{ calls: Call[] }>('http-api-calls.json');
   const ipamCalls = calls.filter(({ path }) => /^\/(ip|ipinfo|ring|peer)(\/|$)/.test(path));
   assert.ok(ipamCalls.length >= 29);

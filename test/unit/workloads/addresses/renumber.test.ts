@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../../core/ip.js';
 import { parseCidr } from '../../../../core/ipv4.js';
-import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import type { Attachment } from '../../../../host/linux/link-state.js';
 import { EXPOSE_IDENT } from '../../../../ipam/interfaces.js';
@@ -13,7 +13,7 @@ import {
   type RenumberDeps,
   Renumbering,
 } from '../../../../workloads/addresses/renumber.js';
-import { NO_WISH } from '../../../../workloads/registry/workload-book.js';
+import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
 import { testEnv } from '../../../support/env.js';
 
 const CONTAINER = 'c'.repeat(64);
@@ -76,11 +76,12 @@ async function replace(given: Case) {
     },
     docker: { renumber: async () => given.byEngine ?? null },
     book: {
-      wishOf: (id) => (id === CONTAINER ? { ...NO_WISH, nameless: ['10.32.0.5/12'] } : null),
+      getSpec: (id) =>
+        id === CONTAINER ? { ...EMPTY_ATTACH_SPEC, nameless: ['10.32.0.5/12'] } : null,
     },
     names: { follow: (before, after) => note(`follow ${before} ${after}`) },
     cni: { discard: async (ident) => note(`discard ${ident}`) },
-    twins: new Ipv6Twins(parseIpv6('fd00::/96')),
+    twins: new Ipv6Mapping(parseIpv6('fd00::/96')),
     env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
   };
   const renumbering = new Renumbering(deps);

@@ -6,12 +6,12 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { RequestError } from '../../../../core/errors.js';
 import { silentLogger } from '../../../../core/log.js';
-import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
+import { createApiHandler, routesForListener } from '../../../../router/http/request-handler.js';
 import { ApiServer } from '../../../../router/http/server.js';
 import { FakeIpam } from '../../../support/fakes/ipam.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
-import { type Injected, inject } from '../../../support/inject.js';
+import { type InjectedRequest, inject } from '../../../support/inject.js';
 import { waitFor } from '../../../support/wait.js';
 
 function api() {
@@ -19,12 +19,12 @@ function api() {
   const ipam = new FakeIpam();
   control.ipam = ipam;
   const counters = new ApiCounters();
-  const app = answerApi(
-    routesOn('control', control.routes()),
+  const app = createApiHandler(
+    routesForListener('control', control.routes()),
     { host: true },
     { counters, log: silentLogger },
   );
-  const ask = async (method: string, url: string, more: Partial<Injected> = {}) => {
+  const ask = async (method: string, url: string, more: Partial<InjectedRequest> = {}) => {
     const { status, body } = await inject(app, { method, url, ...more });
     return [status, body] as const;
   };
@@ -96,8 +96,8 @@ test('DELETE /peer takes over the ranges of another peer or gives up the local o
   ipam.failure = new RequestError('ipam-take-over-refused', 'host9 is alive', 409);
   assert.deepEqual(await ask('DELETE', '/peer/host9'), [409, 'host9 is alive\n']);
   control.ipam = null;
-  const off = answerApi(
-    routesOn('control', control.routes()),
+  const off = createApiHandler(
+    routesForListener('control', control.routes()),
     {},
     {
       counters: new ApiCounters(),
@@ -152,7 +152,12 @@ test('pending IPAM requests are limited, and a client that disconnects frees its
   const socketPath = join(tmpdir(), `weave-ipam-api-${process.pid}.sock`);
   const server = new ApiServer(
     { http: null, status: null, metrics: null, socketPath },
-    { routes: control.routes(), counters: new ApiCounters(), callerOf: null, log: silentLogger },
+    {
+      routes: control.routes(),
+      counters: new ApiCounters(),
+      lookUpClientUid: null,
+      log: silentLogger,
+    },
   );
   await server.start();
   t.after(() => server.close());

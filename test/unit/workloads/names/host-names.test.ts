@@ -4,18 +4,18 @@ import { test } from 'node:test';
 import { HOST_IDENT } from '../../../../api/workloads.js';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { Names } from '../../../../dns/names.js';
+import { NameRegistry } from '../../../../dns/names.js';
 import { parseAddress } from '../../../../dns/record-data.js';
-import { HostNames, hostLabel } from '../../../../workloads/names/host-names.js';
+import { HostNames, toDnsLabel } from '../../../../workloads/names/host-names.js';
 
 const DOMAIN = 'weave.local.';
 
 /** A set of simulated hosts. Calling `sync` merges their DNS tables. */
 class Mesh {
-  readonly #tables: Names[] = [];
+  readonly #tables: NameRegistry[] = [];
 
   host(peer: number, nickname: string, former: string | null = null) {
-    const names = new Names(
+    const names = new NameRegistry(
       { localPeer: peer as PeerName, domain: DOMAIN },
       { clock: { nowMs: () => 0, wallMs: () => 1.7e12 }, isKnownPeer: () => true, warn: () => {} },
     );
@@ -26,7 +26,7 @@ class Mesh {
       log: silentLogger,
       addresses: () => host.addresses,
       nickname: () => host.nickname,
-      knowsOthers: () => host.knowsOthers,
+      isSynced: () => host.knowsOthers,
     });
     if (former !== null) own.restore(former);
     return Object.assign(host, {
@@ -47,7 +47,7 @@ class Mesh {
 test('a nickname is converted to a valid DNS label', () => {
   const labels = ['p1', 'Web_1.fra.example.com', 'ip-10-0-0-1.ec2.internal', 'Mein Rechner!', '…'];
   const expected = ['p1', 'web-1', 'ip-10-0-0-1', 'mein-rechner', null];
-  assert.deepEqual(labels.map(hostLabel), expected);
+  assert.deepEqual(labels.map(toDnsLabel), expected);
 });
 
 test('changing the nickname of a host replaces its DNS name', () => {

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import type { PeerName } from '../../../../core/peer-name.js';
 import { NameService, type NameServiceDeps } from '../../../../workloads/names/name-service.js';
 import { testEnv } from '../../../support/env.js';
@@ -17,10 +17,10 @@ test('registering DNS names for a new workload does not list all attached worklo
     bridgeState: async () => ({ cidrs: [] }),
   };
   const clock = { nowMs: () => 0, wallMs: () => 0 };
-  const workloads = { book: { wishOf: () => null } };
+  const workloads = { registry: { getSpec: () => null } };
   const workloadStore = { touch: () => {} };
-  const hostModules = { twins: new Ipv6Twins(null) };
-  const given = { host, hostModules, workloads, workloadStore, env: testEnv({ clock }) };
+  const hostDeps = { twins: new Ipv6Mapping(null) };
+  const given = { host, hostDeps, workloads, workloadStore, env: testEnv({ clock }) };
   const deps = given as unknown as NameServiceDeps;
   const service = new NameService(
     {

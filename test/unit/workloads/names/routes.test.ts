@@ -4,8 +4,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { silentLogger } from '../../../../core/log.js';
-import { answerApi, routesOn } from '../../../../router/http/answer-requests.js';
 import { ApiCounters } from '../../../../router/http/counters.js';
+import { createApiHandler, routesForListener } from '../../../../router/http/request-handler.js';
 import { FakeNames } from '../../../support/fakes/names.js';
 import { FakeRouter } from '../../../support/fakes/router.js';
 import { inject } from '../../../support/inject.js';
@@ -25,8 +25,8 @@ function start() {
   const control = new FakeRouter();
   const names = new FakeNames();
   control.names = names;
-  const app = answerApi(
-    routesOn('control', control.routes()),
+  const app = createApiHandler(
+    routesForListener('control', control.routes()),
     {},
     {
       counters: new ApiCounters(),

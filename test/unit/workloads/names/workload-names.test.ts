@@ -3,13 +3,16 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { ContainerInfo } from '../../../../core/containers.js';
 import { parseCidr } from '../../../../core/ip.js';
-import { Ipv6Twins } from '../../../../core/ipv6-twins.js';
+import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
 import { silentLogger } from '../../../../core/log.js';
 import { containerFqdn } from '../../../../workloads/names/container-name.js';
 import type { ContainerNaming } from '../../../../workloads/names/options.js';
 import { WorkloadNames } from '../../../../workloads/names/workload-names.js';
-import { NO_WISH, type Wish } from '../../../../workloads/registry/workload-book.js';
-import { NamesRig } from '../../dns/entries.js';
+import {
+  type AttachSpec,
+  EMPTY_ATTACH_SPEC,
+} from '../../../../workloads/registry/workload-registry.js';
+import { NamesFixture } from '../../dns/entries.js';
 
 const PLAIN: ContainerNaming = { label: null, match: /(.*)/g, replacement: '$1' };
 const ID = 'ab'.repeat(32);
@@ -44,17 +47,17 @@ test('the DNS name of a container comes from its FQDN, a label, its hostname or 
 });
 
 function rig() {
-  const names = new NamesRig();
+  const names = new NamesFixture();
   const engine = new Map<string, ContainerInfo>();
-  const state = { wish: null as Wish | null };
+  const state = { wish: null as AttachSpec | null };
   const workloads = new WorkloadNames(PLAIN, {
     names: names.names,
     inspect: async (target) => {
       if (target === 'broken') throw new Error('the engine is gone');
       return engine.get(target) ?? null;
     },
-    book: { wishOf: () => state.wish },
-    twins: new Ipv6Twins(parseCidr('fd00::/96')),
+    book: { getSpec: () => state.wish },
+    twins: new Ipv6Mapping(parseCidr('fd00::/96')),
     log: silentLogger,
   });
   const live = (): string[] =>
@@ -87,7 +90,7 @@ test('addresses attached without DNS get no automatic name', async () => {
   engine.set(ID, container());
   // The engine's container list may be processed before the attach request completes.
   await workloads.attached(ID, ['10.1.0.1/24'], []);
-  state.wish = { ...NO_WISH, nameless: ['10.1.0.1/24'] };
+  state.wish = { ...EMPTY_ATTACH_SPEC, nameless: ['10.1.0.1/24'] };
   await workloads.attached(ID, ['10.1.0.1/24'], []);
   assert.deepEqual(live(), []);
   await workloads.attached(ID, ['10.1.0.1/24', '10.2.0.1/24'], []);

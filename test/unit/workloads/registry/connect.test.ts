@@ -6,14 +6,14 @@ import { test } from 'node:test';
 import type { NetnsHandle } from '../../../../host/linux/host-modules.js';
 import { podPortName, workloadPortName } from '../../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../../host/linux/link-state.js';
-import { Connector, type ConnectorDeps } from '../../../../workloads/registry/connect.js';
+import { type ConnectorDeps, WorkloadConnector } from '../../../../workloads/registry/connect.js';
 import { testEnv } from '../../../support/env.js';
 import { link } from '../../host/linux/links.js';
 
 const handle = (inode: number): NetnsHandle => ({ path: null, inode, close: () => {} });
 const [HOST, WORKLOAD] = [handle(1), handle(4026532177)];
 
-function connector(inside: LinkState | null, port: LinkState | null): Connector {
+function connector(inside: LinkState | null, port: LinkState | null): WorkloadConnector {
   const deps = {
     ip: {
       link: (netns: NetnsHandle, which: string | number) => {
@@ -24,7 +24,7 @@ function connector(inside: LinkState | null, port: LinkState | null): Connector 
     netns: { host: HOST, idOf: () => 1 },
     env: testEnv(),
   };
-  return new Connector('weave', deps as unknown as ConnectorDeps);
+  return new WorkloadConnector('weave', deps as unknown as ConnectorDeps);
 }
 
 const veth = (fields: Partial<LinkState>): LinkState => link({ kind: 'veth', ...fields });
@@ -79,7 +79,7 @@ test('each workload is attached in a separate event loop iteration', async () =>
       throw new Error('it has ended');
     },
   };
-  const one = new Connector('weave', { ip, env: testEnv() } as unknown as ConnectorDeps);
+  const one = new WorkloadConnector('weave', { ip, env: testEnv() } as unknown as ConnectorDeps);
   const plan = {
     netns: WORKLOAD,
     interfaceName: 'eth0',

@@ -11,7 +11,7 @@ import { type TestContext, test } from 'node:test';
 import { z } from 'zod';
 import { silentLogger } from '../../../../core/log.js';
 import type { PeerName } from '../../../../core/peer-name.js';
-import { NO_WISH } from '../../../../workloads/registry/workload-book.js';
+import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
 import { type StoreSection, WorkloadStore } from '../../../../workloads/registry/workload-store.js';
 import { newHealth } from '../../../support/env.js';
 import { waitFor } from '../../../support/wait.js';
@@ -22,13 +22,13 @@ const WEB = {
   type: 'AAAA' as const,
   data: 'fd00::1',
   attached: true,
-  isTwin: true,
+  isDerivedIpv6: true,
 };
 const ENTRY = {
   id: 'c1',
   port: 'p1',
   engine: null,
-  spec: { ...NO_WISH, cidrs: ['10.2.1.1/24'] },
+  spec: { ...EMPTY_ATTACH_SPEC, cidrs: ['10.2.1.1/24'] },
   routes: [{ destination: '0.0.0.0/0', gateway: '10.2.1.9' }],
 };
 

@@ -32,7 +32,7 @@ function deps(open: string[]): TargetDeps {
     traffic: () => ({ atMs: 0, ports: new Map() }),
     announce: () => Promise.resolve(),
     isCaptured: () => false,
-    readTables: () => ({
+    readTableUsage: () => ({
       neighbourOverflows: null,
       maxNeighbours: null,
       connections: null,

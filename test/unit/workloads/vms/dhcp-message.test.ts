@@ -25,7 +25,7 @@ test('a DHCPDISCOVER is parsed, and the offer includes netmask, gateway, DNS ser
       type: DhcpType.discover,
       isReply: false,
       transaction: 0x12345678,
-      card: MAC,
+      clientMac: MAC,
       current: null,
       wanted: null,
       server: null,

@@ -19,14 +19,14 @@ function ask(
 ): string[] {
   const server = new DhcpServer({
     ownAddress: () => own,
-    held: (card) => (card === VM_MAC ? held : []),
+    held: (clientMac) => (clientMac === VM_MAC ? held : []),
     isLost: (address) => lost.includes(address),
   });
   const message = {
     type: DhcpType.discover,
     isReply: false,
     transaction: 1,
-    card: VM_MAC,
+    clientMac: VM_MAC,
     current: null,
     wanted: null,
     server: null,

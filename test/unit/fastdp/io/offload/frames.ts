@@ -3,10 +3,10 @@
  * Internet checksum.
  */
 import { toHex } from '../../../../../core/bytes.js';
-import { LargeFrame } from '../../../../../fastdp/packet/large-frame.js';
+import { GsoFrame } from '../../../../../fastdp/packet/gso-frame.js';
 import { TCP, UDP } from '../../../../../fastdp/packet/transport.js';
 
-export interface IpFrame {
+export interface IpFrameSpec {
   /** Whether to build a UDP frame instead of TCP. The TCP-specific fields are then ignored. */
   readonly udp?: boolean;
   readonly ipv6?: boolean;
@@ -32,7 +32,7 @@ export interface BuiltFrame {
 }
 
 /** Returns the ones' complement sum of the bytes, read as big-endian 16-bit words. */
-export function plainSum(bytes: Uint8Array): number {
+export function referenceOnesComplementSum(bytes: Uint8Array): number {
   let sum = 0;
   for (let i = 0; i < bytes.length; i += 2) {
     sum += ((bytes[i] as number) << 8) | (bytes[i + 1] ?? 0);
@@ -55,8 +55,8 @@ function pseudoHeader(frame: Uint8Array, ipAt: number, transportAt: number): Uin
  * is valid.
  */
 export function transportChecksum(frame: Uint8Array, ipAt: number, transportAt: number): number {
-  const pseudo = plainSum(pseudoHeader(frame, ipAt, transportAt));
-  let sum = pseudo + plainSum(frame.subarray(transportAt));
+  const pseudo = referenceOnesComplementSum(pseudoHeader(frame, ipAt, transportAt));
+  let sum = pseudo + referenceOnesComplementSum(frame.subarray(transportAt));
   if (sum > 0xffff) sum -= 0xffff;
   return ~sum & 0xffff;
 }
@@ -65,12 +65,12 @@ export function transportChecksum(frame: Uint8Array, ipAt: number, transportAt: 
  * Returns the pseudo-header sum, which is what the checksum field holds in a frame with a partial
  * checksum.
  */
-export function openChecksum(frame: Uint8Array, ipAt: number, transportAt: number): number {
-  return plainSum(pseudoHeader(frame, ipAt, transportAt));
+export function pseudoHeaderSum(frame: Uint8Array, ipAt: number, transportAt: number): number {
+  return referenceOnesComplementSum(pseudoHeader(frame, ipAt, transportAt));
 }
 
 /** Builds a complete frame with valid checksums. */
-export function ipFrame(spec: IpFrame): BuiltFrame {
+export function buildIpFrame(spec: IpFrameSpec): BuiltFrame {
   const tags = spec.tags ?? 0;
   const isIpv6 = spec.ipv6 === true;
   const ipAt = 14 + tags * 4;
@@ -96,7 +96,10 @@ export function ipFrame(spec: IpFrame): BuiltFrame {
     view.setUint16(ipAt + 8, 0x4000 | protocol);
     view.setUint32(ipAt + 12, 0x0a200001);
     view.setUint32(ipAt + 16, 0x0a200002);
-    view.setUint16(ipAt + 10, ~plainSum(bytes.subarray(ipAt, transportAt)) & 0xffff);
+    view.setUint16(
+      ipAt + 10,
+      ~referenceOnesComplementSum(bytes.subarray(ipAt, transportAt)) & 0xffff,
+    );
   }
   view.setUint16(transportAt, spec.port ?? 4000);
   view.setUint16(transportAt + 2, 5201);
@@ -118,7 +121,7 @@ export function ipFrame(spec: IpFrame): BuiltFrame {
 }
 
 /** Parameters of a GSO frame. */
-export interface LargeShape {
+export interface GsoFrameSpec {
   readonly ipv6: boolean;
   readonly payload: Uint8Array;
   readonly segmentBytes: number;
@@ -127,13 +130,13 @@ export interface LargeShape {
   readonly fragmentable?: boolean;
 }
 
-export function largeFrame(shape: LargeShape): LargeFrame {
-  const { bytes, ipAt, transportAt } = ipFrame({ ...shape, id: 0xfff0 });
+export function buildGsoFrame(shape: GsoFrameSpec): GsoFrame {
+  const { bytes, ipAt, transportAt } = buildIpFrame({ ...shape, id: 0xfff0 });
   const lead = 10;
   const buffer = new Uint8Array(lead + bytes.length);
   buffer.set(bytes, lead);
   const view = new DataView(buffer.buffer);
-  const large = new LargeFrame();
+  const large = new GsoFrame();
   const transport = shape.udp === true ? UDP : TCP;
   const parts = [transport, ipAt, transportAt, shape.segmentBytes] as const;
   const isGood = large.describe(buffer, view, lead, bytes.length, ...parts);

@@ -6,13 +6,13 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import fc from 'fast-check';
 import {
-  FrameJoiner,
-  type JoinedFrame,
-  type JoinSink,
+  type CoalescedFrame,
+  type CoalescerSink,
+  SegmentCoalescer,
 } from '../../../../../fastdp/io/offload/join-segments.js';
 import { FrameSplitter } from '../../../../../fastdp/io/offload/split-segments.js';
-import { OpenChecksum } from '../../../../../fastdp/packet/open-checksum.js';
-import { hexList, type IpFrame, ipFrame, transportChecksum } from './frames.js';
+import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.js';
+import { buildIpFrame, hexList, type IpFrameSpec, transportChecksum } from './frames.js';
 
 interface Result {
   /** The output frames, after coalesced frames have been segmented again. */
@@ -24,18 +24,18 @@ interface Result {
 interface Setting {
   /** Whether the input frames are in the coalescer's stable buffer. */
   readonly stable?: boolean;
-  readonly mayBeOpen?: boolean;
+  readonly mayBePartial?: boolean;
   readonly joinsUdp?: boolean;
 }
 
 function join(
   inputs: readonly Uint8Array[],
-  { stable = true, mayBeOpen = false, joinsUdp = true }: Setting = {},
+  { stable = true, mayBePartial = false, joinsUdp = true }: Setting = {},
 ): Result {
   const buffer = new Uint8Array(inputs.reduce((sum, frame) => sum + frame.length + 7, 0));
   const frames: Uint8Array[] = [];
   const writes: number[] = [];
-  const sink: JoinSink = {
+  const sink: CoalescerSink = {
     writeSingle(from, offset, bytes) {
       frames.push(from.slice(offset, offset + bytes));
       writes.push(1);
@@ -46,12 +46,12 @@ function join(
       return true;
     },
   };
-  const joiner = new FrameJoiner(sink, joinsUdp);
+  const joiner = new SegmentCoalescer(sink, joinsUdp);
   if (stable) joiner.setStableBuffer(buffer);
   let at = 0;
   for (const frame of inputs) {
     buffer.set(frame, at);
-    assert.ok(joiner.write(buffer, at, frame.length, mayBeOpen));
+    assert.ok(joiner.write(buffer, at, frame.length, mayBePartial));
     at += frame.length + 7;
   }
   joiner.flush();
@@ -59,7 +59,7 @@ function join(
   return { frames, writes };
 }
 
-function resegment(from: Uint8Array, joined: JoinedFrame, frames: Uint8Array[]): number {
+function resegment(from: Uint8Array, joined: CoalescedFrame, frames: Uint8Array[]): number {
   const parts: Uint8Array[] = [joined.header.slice(0, joined.headerBytes)];
   for (let i = 0; i < joined.pieceCount; i++) {
     const offset = joined.pieceOffsets[i] as number;
@@ -69,7 +69,7 @@ function resegment(from: Uint8Array, joined: JoinedFrame, frames: Uint8Array[]):
   const view = new DataView(whole.buffer);
   const count = new FrameSplitter().split(whole, view, whole.length, (buffer, offset, bytes) => {
     const frame = buffer.slice(offset, offset + bytes);
-    new OpenChecksum().complete(frame, 0, bytes);
+    new PartialChecksum().complete(frame, 0, bytes);
     frames.push(frame);
     return true;
   });
@@ -78,11 +78,11 @@ function resegment(from: Uint8Array, joined: JoinedFrame, frames: Uint8Array[]):
 }
 
 /** Builds consecutive segments of one flow with the given payload sizes. */
-function flow(sizes: readonly number[], spec: Partial<IpFrame> = {}): Uint8Array[] {
+function flow(sizes: readonly number[], spec: Partial<IpFrameSpec> = {}): Uint8Array[] {
   let sequence = spec.sequence ?? 0xffff_f000;
   return sizes.map((size, index) => {
     const payload = Uint8Array.from({ length: size }, (_, i) => i * 7 + index);
-    const frame = ipFrame({ ...spec, payload, sequence, id: (spec.id ?? 65530) + index });
+    const frame = buildIpFrame({ ...spec, payload, sequence, id: (spec.id ?? 65530) + index });
     sequence = (sequence + size) >>> 0;
     return frame.bytes;
   });
@@ -100,7 +100,7 @@ test('coalesces consecutive segments of a flow into one frame, including a short
 
 test('coalescing stops at a PSH flag, a short segment, the segment limit or the size limit', () => {
   const pushed = flow([800, 800, 800, 800]);
-  const again = ipFrame({
+  const again = buildIpFrame({
     payload: pushed[1]?.slice(-800) as Uint8Array,
     sequence: (0xffff_f000 + 800) >>> 0,
     id: 65531,
@@ -145,7 +145,7 @@ test('does not coalesce UDP datagrams that are empty, lack a checksum or grow in
     );
     assert.deepEqual(hexList(frames), hexList(inputs));
   }
-  const zeros = ipFrame({ udp: true, payload: Uint8Array.of(0, 0) });
+  const zeros = buildIpFrame({ udp: true, payload: Uint8Array.of(0, 0) });
   // Choose the payload so that the sum is 0xffff, which makes the zero checksum field look valid.
   const { bytes, ipAt, transportAt, checksumAt, headerBytes } = zeros;
   bytes.fill(0, checksumAt, checksumAt + 2);

@@ -4,8 +4,13 @@ import { test } from 'node:test';
 import fc from 'fast-check';
 import { FrameSplitter } from '../../../../../fastdp/io/offload/split-segments.js';
 import { sumWords } from '../../../../../fastdp/packet/checksum.js';
-import { OpenChecksum } from '../../../../../fastdp/packet/open-checksum.js';
-import { ipFrame, openChecksum, plainSum, transportChecksum } from './frames.js';
+import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.js';
+import {
+  buildIpFrame,
+  pseudoHeaderSum,
+  referenceOnesComplementSum,
+  transportChecksum,
+} from './frames.js';
 
 interface Vnet {
   readonly flags: number;
@@ -33,7 +38,7 @@ function split(input: Uint8Array, wanted = Number.POSITIVE_INFINITY) {
   const count = new FrameSplitter().split(input, view, input.length, (buffer, offset, bytes) => {
     const frame = buffer.slice(offset, offset + bytes);
     // Complete the checksum, as the data plane does for a peer or device without checksum offload.
-    new OpenChecksum().complete(frame, 0, bytes);
+    new PartialChecksum().complete(frame, 0, bytes);
     frames.push(frame);
     return frames.length < wanted;
   });
@@ -48,7 +53,7 @@ test('sumWords matches the reference checksum for any alignment and length', () 
       const buffer = new Uint8Array(lead + bytes.length + 3).fill(0xee);
       buffer.set(bytes, lead);
       const sum = sumWords(new DataView(buffer.buffer), lead, bytes.length);
-      assert.equal(sum, plainSum(bytes));
+      assert.equal(sum, referenceOnesComplementSum(bytes));
     }),
   );
   const full = new Uint8Array(65536).fill(0xff);
@@ -71,10 +76,10 @@ test('segments of a GSO frame have correct lengths, IDs, sequence numbers, flags
   fc.assert(
     fc.property(spec, (s) => {
       const payload = Uint8Array.from({ length: s.payloadBytes }, (_, i) => (i * 31) >>> 3);
-      const built = ipFrame({ ...s, payload, id: 0xfffe });
+      const built = buildIpFrame({ ...s, payload, id: 0xfffe });
       const { ipAt, transportAt, checksumAt, headerBytes } = built;
       const view = new DataView(built.bytes.buffer);
-      view.setUint16(checksumAt, openChecksum(built.bytes, ipAt, transportAt));
+      view.setUint16(checksumAt, pseudoHeaderSum(built.bytes, ipAt, transportAt));
       const gsoType = s.udp ? 5 : (s.ipv6 ? 4 : 1) | (s.ecn ? 0x80 : 0);
       const offset = checksumAt - transportAt;
       const vnet = { flags: 1, gsoType, gsoSize: s.segmentBytes, start: transportAt, offset };
@@ -89,7 +94,7 @@ test('segments of a GSO frame have correct lengths, IDs, sequence numbers, flags
         const sequence = (s.sequence + done) >>> 0;
         const id = (0xfffe + index) & 0xffff;
         // Build the expected segment independently, including its checksums.
-        const expected = ipFrame({ ...s, payload: part, sequence, flags, id });
+        const expected = buildIpFrame({ ...s, payload: part, sequence, flags, id });
         assert.deepEqual(frame, expected.bytes);
         assert.equal(transportChecksum(frame, ipAt, transportAt), 0);
         assert.equal(frame.length - headerBytes, part.length);
@@ -120,10 +125,13 @@ test('segments of a GSO frame have correct lengths, IDs, sequence numbers, flags
 });
 
 test('completes a partial checksum and writes a zero UDP checksum as 0xffff', () => {
-  const built = ipFrame({ payload: Uint8Array.of(1, 2, 3) });
+  const built = buildIpFrame({ payload: Uint8Array.of(1, 2, 3) });
   const right = built.bytes.slice();
   const view = new DataView(built.bytes.buffer);
-  view.setUint16(built.transportAt + 16, openChecksum(built.bytes, built.ipAt, built.transportAt));
+  view.setUint16(
+    built.transportAt + 16,
+    pseudoHeaderSum(built.bytes, built.ipAt, built.transportAt),
+  );
   const vnet = { ...plain, flags: 1, start: built.transportAt, offset: 16 };
   assert.deepEqual(split(withHeader(vnet, built.bytes)).frames, [right]);
 
@@ -140,13 +148,13 @@ test('a frame without offload flags passes through the splitter unchanged', () =
 });
 
 test('segmentation stops when the callback returns false', () => {
-  const built = ipFrame({ payload: new Uint8Array(5000) });
+  const built = buildIpFrame({ payload: new Uint8Array(5000) });
   const vnet = { flags: 1, gsoType: 1, gsoSize: 1000, start: built.transportAt, offset: 16 };
   assert.deepEqual(split(withHeader(vnet, built.bytes), 2).frames.length, 2);
 });
 
 test('rejects a virtio-net header that does not match its frame, without throwing', () => {
-  const built = ipFrame({ payload: new Uint8Array(500) });
+  const built = buildIpFrame({ payload: new Uint8Array(500) });
   const good = { flags: 1, gsoType: 1, gsoSize: 100, start: built.transportAt, offset: 16 };
   const bad: Vnet[] = [
     { ...good, gsoType: 3 },

@@ -7,25 +7,25 @@ import { formatCidr, formatIpv4, type Ipv4 } from '../../../../../core/ipv4.js';
 import { formatPeerName } from '../../../../../core/peer-name.js';
 import { readBoltBucket } from '../../../../../router/state/legacy/bolt.js';
 import {
-  type OriginalState,
-  readOriginalState,
+  type LegacyRouterState,
+  readLegacyRouterState,
 } from '../../../../../router/state/legacy/decode-state.js';
-import { originalDatabase } from '../../../../support/original-database.js';
+import { legacyDatabase } from '../../../../support/original-database.js';
 
 /** Byte offsets of the two BoltDB meta records in the recorded files. */
 const META_AT = [16, 4096 + 16] as const;
 
-function read(file: Uint8Array): OriginalState {
-  const state = readOriginalState(file);
+function read(file: Uint8Array): LegacyRouterState {
+  const state = readLegacyRouterState(file);
   assert.ok(state);
   return state;
 }
 
-const addressesByOwner = ({ owned }: OriginalState): Record<string, string[]> =>
+const addressesByOwner = ({ owned }: LegacyRouterState): Record<string, string[]> =>
   Object.fromEntries(owned.map(({ ident, cidrs }) => [ident, cidrs.map(formatCidr)]));
 
 test('reads the peer name, addresses, ring and targets from a Weave Net 2 database', () => {
-  const state = read(originalDatabase('small'));
+  const state = read(legacyDatabase('small'));
   assert.equal(formatPeerName(state.peer), '02:00:00:00:00:0a');
   assert.deepEqual(addressesByOwner(state), {
     c1: ['10.36.0.1/16'],
@@ -49,13 +49,13 @@ test('reads the peer name, addresses, ring and targets from a Weave Net 2 databa
 });
 
 test('reads the latest state from a database that contains many old transactions', () => {
-  const holders = addressesByOwner(read(originalDatabase('grown')));
+  const holders = addressesByOwner(read(legacyDatabase('grown')));
   assert.equal(Object.keys(holders).length, 65);
   assert.ok(holders['many60']);
 });
 
 test('reads BoltDB branch pages and overflow pages, and skips nested buckets', () => {
-  const values = readBoltBucket(originalDatabase('wide'), 'top');
+  const values = readBoltBucket(legacyDatabase('wide'), 'top');
   assert.equal(values.size, 401);
   for (let n = 0; n < 400; n++) {
     const text = `value ${n} ${String(n).padStart(40, '0')}`;
@@ -63,23 +63,23 @@ test('reads BoltDB branch pages and overflow pages, and skips nested buckets', (
     assert.equal(Buffer.from(value ?? []).toString(), text);
   }
   assert.deepEqual(Buffer.from(values.get('long') ?? []), Buffer.alloc(9000));
-  assert.equal(readBoltBucket(originalDatabase('wide'), 'other').size, 0);
+  assert.equal(readBoltBucket(legacyDatabase('wide'), 'other').size, 0);
 });
 
 test('tolerates one corrupt BoltDB meta record but fails if both are corrupt', () => {
   for (const at of META_AT) {
-    const file = originalDatabase('small');
+    const file = legacyDatabase('small');
     file.fill(0xff, at, at + 64);
     // The surviving meta record may be one transaction older, but it already has the peer name.
     assert.equal(formatPeerName(read(file).peer), '02:00:00:00:00:0a');
     for (const both of META_AT) file.fill(0xff, both, both + 64);
-    assert.throws(() => readOriginalState(file), { code: 'bolt-damaged' });
+    assert.throws(() => readLegacyRouterState(file), { code: 'bolt-damaged' });
   }
 });
 
 test('a randomly corrupted database either decodes or fails with a DecodeError', () => {
   for (const which of ['small', 'wide'] as const) {
-    const whole = originalDatabase(which);
+    const whole = legacyDatabase(which);
     const changes = fc.array(fc.tuple(fc.nat(whole.length - 1), fc.nat(255)), { maxLength: 8 });
     fc.assert(
       fc.property(fc.nat(whole.length), changes, (length, changed) => {
@@ -87,7 +87,7 @@ test('a randomly corrupted database either decodes or fails with a DecodeError',
         for (const [at, value] of changed) file[at] = value;
         for (const input of [file, file.subarray(0, length)]) {
           try {
-            readOriginalState(input);
+            readLegacyRouterState(input);
           } catch (error) {
             assert.ok(error instanceof DecodeError, String(error));
           }

@@ -9,12 +9,12 @@ import { type TestContext, test } from 'node:test';
 import { type Cidr, parseCidr } from '../../../../../core/ip.js';
 import { type Logger, silentLogger } from '../../../../../core/log.js';
 import { type PeerName, parsePeerName } from '../../../../../core/peer-name.js';
-import { importOriginal } from '../../../../../router/state/legacy/import-database.js';
+import { importLegacyDatabase } from '../../../../../router/state/legacy/import-database.js';
 import { StateStore } from '../../../../../router/state/state-store.js';
 import { IpamFileStore } from '../../../../../workloads/addresses/ipam-store.js';
 import { SeededRandom } from '../../../../sim/world/seeded-random.js';
 import { newHealth } from '../../../../support/env.js';
-import { originalDatabase } from '../../../../support/original-database.js';
+import { legacyDatabase } from '../../../../support/original-database.js';
 
 const RANGE = parseCidr('10.36.0.0/16');
 const NAME = parsePeerName('02:00:00:00:00:0a');
@@ -44,7 +44,7 @@ class Rig {
   }
 
   async import(name: PeerName | null = null, universe: Cidr | null = RANGE): Promise<void> {
-    await importOriginal(
+    await importLegacyDatabase(
       { dbPrefix: this.prefix, name, universe },
       { store: this.store(), random: new SeededRandom(1), log: this.#log },
     );
@@ -55,7 +55,7 @@ for (const suffix of ['data.db', '-netdata.db']) {
   test(`imports the peer name, ring, addresses and targets from ${suffix} only once`, async (t) => {
     const rig = new Rig(t);
     const file = rig.prefix + suffix;
-    writeFileSync(file, originalDatabase('small'));
+    writeFileSync(file, legacyDatabase('small'));
     await rig.import();
     const state = rig.store().load();
     assert.equal(state.peerName, '02:00:00:00:00:0a');
@@ -68,12 +68,12 @@ for (const suffix of ['data.db', '-netdata.db']) {
     assert.equal(snapshot?.owned.length, 5);
     assert.equal(snapshot?.ring.entries.length, 2);
     assert.deepEqual(rig.lines, ['imported the Weave Net 2 database']);
-    assert.deepEqual(readFileSync(file), originalDatabase('small'));
+    assert.deepEqual(readFileSync(file), legacyDatabase('small'));
     // Once v3 state exists, the legacy database is ignored.
     const store = rig.store();
     store.update({ targets: ['192.0.2.1'] });
     await store.flush();
-    writeFileSync(file, originalDatabase('grown'));
+    writeFileSync(file, legacyDatabase('grown'));
     await rig.import();
     assert.equal(rig.addresses().load()?.owned.length, 5);
     assert.equal(rig.lines.length, 1);
@@ -82,23 +82,23 @@ for (const suffix of ['data.db', '-netdata.db']) {
 
 test('repeats a database import that was interrupted', async (t) => {
   const rig = new Rig(t);
-  writeFileSync(`${rig.prefix}data.db`, originalDatabase('small'));
+  writeFileSync(`${rig.prefix}data.db`, legacyDatabase('small'));
   await rig.import();
   rmSync(rig.store().path);
-  writeFileSync(`${rig.prefix}data.db`, originalDatabase('grown'));
+  writeFileSync(`${rig.prefix}data.db`, legacyDatabase('grown'));
   await rig.import();
   assert.equal(rig.addresses().load()?.owned.length, 65);
 });
 
 test('logs and skips imported data that belongs to another peer or address range', async (t) => {
   const otherName = new Rig(t);
-  writeFileSync(`${otherName.prefix}data.db`, originalDatabase('small'));
+  writeFileSync(`${otherName.prefix}data.db`, legacyDatabase('small'));
   await otherName.import(parsePeerName('02:00:00:00:00:0c'));
   assert.match(otherName.lines.join(), /it belongs to another peer/);
   assert.ok(!existsSync(otherName.store().path));
   for (const universe of [parseCidr('10.32.0.0/12'), null]) {
     const rig = new Rig(t);
-    writeFileSync(`${rig.prefix}data.db`, originalDatabase('small'));
+    writeFileSync(`${rig.prefix}data.db`, legacyDatabase('small'));
     await rig.import(NAME, universe);
     assert.equal(rig.addresses().load(), null);
     assert.equal(/the allocation range differs/.test(rig.lines.join()), universe !== null);
@@ -117,7 +117,7 @@ test('refuses to start with a corrupt Weave Net 2 database and leaves it unchang
 test('refuses to import a database that is locked by a running router', async (t) => {
   const rig = new Rig(t);
   const file = `${rig.prefix}data.db`;
-  writeFileSync(file, originalDatabase('small'));
+  writeFileSync(file, legacyDatabase('small'));
   const holder = spawn('flock', [file, 'sh', '-c', 'echo locked; exec cat'], {
     stdio: ['pipe', 'pipe', 'inherit'],
   });

@@ -1,0 +1,66 @@
+/** Formatting helpers for the overview, shared by `weave top` and the dashboard. */
+import type { HostState } from './host-health.js';
+import type { NetworkEvent, Overview } from './overview.js';
+
+export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
+  self: 'this host',
+  connected: 'connected',
+  unencrypted: 'not encrypted',
+  relayed: 'relayed',
+  slow: 'slow',
+  lossy: 'lossy',
+  connecting: 'connecting',
+  stopped: 'stopped',
+  unreachable: 'unreachable',
+};
+
+/** Formats the text that follows the host name in an event, such as `: 12 % packet loss`. */
+export const formatEventSuffix = ({ level, text }: NetworkEvent): string =>
+  level === 'ok' ? ` ${text}` : `: ${text}`;
+
+const SHOWN_NAMES = 3;
+
+/** Formats a short list of hosts, such as `node-4, node-17 and 2 more`. */
+export function formatHostList({ hosts }: Overview, indexes: readonly number[]): string {
+  const names = indexes.slice(0, SHOWN_NAMES).map((index) => hosts[index]?.nickname ?? 'unknown');
+  const more = indexes.length - names.length;
+  return more === 0 ? names.join(', ') : `${names.join(', ')} and ${more} more`;
+}
+
+/** Throughput in bits per second. */
+export interface ThroughputRates {
+  readonly sent: number;
+  readonly received: number;
+}
+
+/** Computes the throughput to each connected host between two snapshots, keyed by peer name. */
+export function computeThroughput(
+  before: Overview,
+  now: Overview,
+  seconds: number,
+): ReadonlyMap<string | null, ThroughputRates> {
+  const old = new Map(before.hosts.map(({ name, path }) => [name, path]));
+  const rate = (bytes: number, earlier: number): number =>
+    // Clamp to zero because the counters reset when the router restarts.
+    Math.round((8 * Math.max(0, bytes - earlier)) / Math.max(seconds, 0.001));
+  return new Map(
+    now.hosts.flatMap(({ name, path }) => {
+      const earlier = old.get(name) ?? null;
+      if (path === null || earlier === null) return [];
+      const sent = rate(path.bytesSent, earlier.bytesSent);
+      return [[name, { sent, received: rate(path.bytesReceived, earlier.bytesReceived) }]];
+    }),
+  );
+}
+
+export function formatBitRate(bitsPerSecond: number): string {
+  if (bitsPerSecond >= 1e9) return `${(bitsPerSecond / 1e9).toFixed(1)} Gbit/s`;
+  if (bitsPerSecond >= 1e6) return `${(bitsPerSecond / 1e6).toFixed(1)} Mbit/s`;
+  return `${(bitsPerSecond / 1e3).toFixed(bitsPerSecond < 1e4 ? 1 : 0)} kbit/s`;
+}
+
+/**
+ * Formats a latency with about three significant digits, so that a live display does not flicker.
+ */
+export const formatLatency = (ms: number): string =>
+  `${ms.toFixed(ms < 10 ? 2 : ms < 100 ? 1 : 0)} ms`;

@@ -1,0 +1,112 @@
+/** Parses a command's options and positional arguments. */
+import { closestWord } from '../core/did-you-mean.js';
+import { UsageFailure } from './exit.js';
+
+export interface KnownOptions {
+  /** Options that take no value. */
+  readonly switches?: readonly string[];
+  /** Options that take a value. Each may be repeated. */
+  readonly values?: readonly string[];
+}
+
+export interface ParsedCommandArgs {
+  readonly positionals: readonly string[];
+  readonly switches: ReadonlySet<string>;
+  readonly values: ReadonlyMap<string, readonly string[]>;
+}
+
+/**
+ * Parses `--x`, `--x=V`, `--x V` and `-x V`, up to `--`. yargs is only loaded if there is an
+ * option, because loading it takes longer than most commands do.
+ * @throws {UsageFailure} If an option is unknown, lacks its value, or has an unexpected value.
+ */
+export async function parseCommandArgs(
+  args: readonly string[],
+  known: KnownOptions = {},
+): Promise<ParsedCommandArgs> {
+  if (!args.some((arg) => arg.startsWith('-'))) {
+    return { positionals: args, switches: new Set(), values: new Map() };
+  }
+  const { switches = [], values = [] } = known;
+  const { default: yargs } = await import('yargs');
+  const parser = yargs([...args])
+    .help(false)
+    .version(false)
+    .detectLocale(false)
+    .exitProcess(false)
+    .parserConfiguration({
+      'boolean-negation': false,
+      'camel-case-expansion': false,
+      'dot-notation': false,
+      'parse-numbers': false,
+      'parse-positional-numbers': false,
+      'short-option-groups': false,
+    })
+    .boolean(switches)
+    .string(values)
+    .requiresArg(values)
+    .fail((message: string | null, error: Error | undefined) => {
+      throw new UsageFailure(explain(message ?? error?.message ?? 'invalid options'));
+    });
+  // Without this, yargs would parse `false` in `--force false` as the option's value.
+  for (const name of switches) parser.nargs(name, 0);
+  const { _: positionals, $0: _program, ...options } = parser.parseSync();
+  const unknown = Object.keys(options).find((name) => ![...switches, ...values].includes(name));
+  if (unknown !== undefined) {
+    const near = closestWord(unknown, [...switches, ...values]);
+    const hint = near === undefined ? '' : `; did you mean ${withDashes(near)}?`;
+    throw new UsageFailure(`unknown option ${withDashes(unknown)}${hint}`);
+  }
+  return {
+    positionals: positionals.map(String),
+    switches: new Set(switches.filter((name) => options[name] !== undefined)),
+    values: new Map(
+      values
+        .filter((name) => options[name] !== undefined)
+        .map((name) => [name, [options[name]].flat().map(String)]),
+    ),
+  };
+}
+
+/** Rewrites a yargs error message in the style of the other usage errors. */
+function explain(message: string): string {
+  const [, problem, name = ''] =
+    /^(Not enough arguments following|Argument unexpected for): (.+)$/.exec(message) ?? [];
+  if (problem === undefined) return message;
+  return `${withDashes(name)} ${problem.startsWith('Not') ? 'needs a value' : 'takes no value'}`;
+}
+
+const withDashes = (name: string): string => (name.length === 1 ? `-${name}` : `--${name}`);
+
+/** Throws a `UsageFailure` if there are any arguments. */
+export function expectNoArgs(args: readonly string[]): void {
+  if (args.length > 0) throw new UsageFailure(`unexpected argument ${args[0]}`);
+}
+
+/**
+ * Returns the only argument, or throws a `UsageFailure` if there is not exactly one.
+ * @param description The expected argument for the error message, such as `a name`.
+ */
+export function expectOneArg(args: readonly string[], description: string): string {
+  const [arg] = args;
+  if (arg === undefined) throw new UsageFailure(`expected ${description}`);
+  if (args.length > 1)
+    throw new UsageFailure(`expected only ${description}, got ${args.join(' ')}`);
+  return arg;
+}
+
+/**
+ * Returns the last value of a router option in an argument list, or null if the option is absent.
+ */
+export function optionValue(name: string, args: readonly string[]): string | null {
+  const at = args.findLastIndex((arg) => isOption(name, arg));
+  if (at < 0) return null;
+  const arg = args[at] as string;
+  return arg.includes('=') ? arg.slice(arg.indexOf('=') + 1) : (args[at + 1] ?? '');
+}
+
+export const withoutOption = (name: string, args: readonly string[]): string[] =>
+  args.filter((arg, at) => !isOption(name, arg) && args[at - 1] !== `--${name}`);
+
+const isOption = (name: string, arg: string): boolean =>
+  arg === `--${name}` || arg.startsWith(`--${name}=`);

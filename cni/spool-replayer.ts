@@ -1,0 +1,87 @@
+/** Replays the requests that CNI plugins spooled to disk while no router was running. */
+
+import { z } from 'zod';
+import type { CniRequest } from '../api/cni.js';
+import {
+  createSpoolDirectory,
+  listSpooledRequests,
+  readSpooledRequest,
+  removeSpooledRequest,
+} from '../api/io/cni-spool.js';
+import type { Env } from '../core/env.js';
+import { errorCode, errorText } from '../core/errors.js';
+import { SerialQueue } from '../core/serial-queue.js';
+import { cniRequest } from './request-schema.js';
+
+export interface CniSpoolReplayerDeps {
+  readonly env: Env;
+  /** Runs a request. Returns whether it succeeded, in which case its spool file is removed. */
+  readonly perform: (request: CniRequest) => Promise<boolean>;
+}
+
+export class CniSpoolReplayer {
+  readonly #directory: string;
+  readonly #deps: CniSpoolReplayerDeps;
+  #stopPolling: () => void = () => {};
+  readonly #queue = new SerialQueue();
+
+  constructor(directory: string, deps: CniSpoolReplayerDeps) {
+    this.#directory = directory;
+    this.#deps = deps;
+  }
+
+  /**
+   * Creates the spool directory. Call this before attaching a pod, because the pod may be deleted
+   * while the router is down.
+   */
+  prepare(): void {
+    try {
+      createSpoolDirectory(this.#directory);
+    } catch (error) {
+      const fields = { code: errorCode(error), error: errorText(error) };
+      this.#deps.env.log.warn(
+        'failed to create CNI spool directory; pods deleted while the router is down may leak addresses',
+        fields,
+      );
+    }
+  }
+
+  /** Replays the spooled requests, then starts polling for new ones. */
+  async start(): Promise<void> {
+    await this.drain();
+    const { scheduler } = this.#deps.env;
+    // Keep polling, because a plugin may have failed to connect just before the API socket opened.
+    this.#stopPolling = scheduler.every(5000, 'replay spooled CNI requests', () => this.drain());
+  }
+
+  async stop(): Promise<void> {
+    this.#stopPolling();
+    // Wait for the requests that are in progress.
+    await this.#queue.run(this.#directory, async () => {});
+  }
+
+  /** Resolves when every request that was on disk at the time of the call has been tried. */
+  drain(): Promise<void> {
+    return this.#queue.run(this.#directory, () => this.#drainNow());
+  }
+
+  async #drainNow(): Promise<void> {
+    const { perform } = this.#deps;
+    const { log, health } = this.#deps.env;
+    const key = 'spooled CNI requests';
+    try {
+      for (const path of listSpooledRequests(this.#directory)) {
+        const request = cniRequest.safeParse(readSpooledRequest(path));
+        if (!request.success) {
+          const fields = { path, error: z.prettifyError(request.error) };
+          log.warn('discarding malformed spooled CNI request', fields);
+        }
+        if (!request.success || (await perform(request.data))) removeSpooledRequest(path);
+      }
+      health.set(key, null);
+    } catch (error) {
+      const text = 'failed to replay spooled CNI requests (will retry)';
+      health.set(key, `${text}: ${errorText(error)}`);
+    }
+  }
+}

@@ -1,0 +1,108 @@
+/**
+ * Splits a large gob stream into smaller, self-contained streams without decoding it, so that each
+ * part can be processed quickly. Both generators read the input lazily.
+ */
+import { ByteWriter, concatBytes } from '../bytes.js';
+import { DecodeError } from '../errors.js';
+import { GobReader, writeSmallInt, writeUint } from './primitives.js';
+import { WireTypes } from './wire-types.js';
+
+interface Message {
+  /** The encoded message, including its length prefix. */
+  readonly bytes: Uint8Array;
+  readonly content: Uint8Array;
+  /** The message's type ID. A value of 0 or less marks a type definition. */
+  readonly typeId: number;
+}
+
+/**
+ * Splits a stream at value boundaries. Each part repeats the type definitions.
+ * @param partBytes The target part size, which may be exceeded by up to one group of values.
+ * @param group Number of consecutive values that must stay in the same part.
+ * @throws {DecodeError} If the stream is truncated or contains an invalid integer.
+ */
+export function* splitGobValues(
+  stream: Uint8Array,
+  partBytes: number,
+  group: number,
+): Generator<Uint8Array> {
+  const definitions: Uint8Array[] = [];
+  let values: Uint8Array[] = [];
+  let length = 0;
+  for (const { bytes, typeId } of messagesOf(stream)) {
+    if (typeId <= 0) {
+      definitions.push(bytes);
+      continue;
+    }
+    values.push(bytes);
+    length += bytes.length;
+    if (values.length % group !== 0 || length < partBytes) continue;
+    yield concatBytes(...definitions, ...values);
+    values = [];
+    length = 0;
+  }
+  if (values.length > 0) yield concatBytes(...definitions, ...values);
+}
+
+/**
+ * Splits a struct that ends with a list into several structs. Each part has all the preceding
+ * fields and a section of the list.
+ * @throws {DecodeError} If the stream is malformed.
+ */
+export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<Uint8Array> {
+  const definitions: Uint8Array[] = [];
+  const types = new WireTypes();
+  for (const { bytes, content, typeId } of messagesOf(stream)) {
+    const reader = new GobReader(content);
+    reader.smallInt();
+    if (typeId <= 0) {
+      types.define(-typeId, reader);
+      definitions.push(bytes);
+      continue;
+    }
+    types.requireDefined(typeId);
+    const type = types.get(typeId);
+    const fields = type?.kind === 'struct' ? type.fields : [];
+    const headStart = reader.offset;
+    for (let field = -1; reader.remaining > 0; ) {
+      const delta = reader.uint();
+      if (delta === 0) break;
+      field += delta;
+      const fieldType = fields[field]?.typeId;
+      if (fieldType === undefined) throw new DecodeError('gob-field-number', `field ${field}`);
+      const list = types.get(fieldType);
+      if (list?.kind !== 'slice') {
+        types.skip(fieldType, reader);
+        continue;
+      }
+      // The head includes the field delta of the list.
+      const head = content.subarray(headStart, reader.offset);
+      for (let left = reader.count(content.length); left > 0; ) {
+        const start = reader.offset;
+        let count = 0;
+        for (; left > 0 && reader.offset - start < partBytes; left--, count++) {
+          types.skip(list.element, reader);
+        }
+        const writer = new ByteWriter();
+        writeSmallInt(writer, typeId);
+        writer.bytes(head);
+        writeUint(writer, count);
+        const value = writer.bytes(content.subarray(start, reader.offset)).u8(0).finish();
+        const length = new ByteWriter();
+        writeUint(length, value.length);
+        yield concatBytes(...definitions, length.finish(), value);
+      }
+      return;
+    }
+  }
+}
+
+function* messagesOf(stream: Uint8Array): Generator<Message> {
+  for (let at = 0; at < stream.length; ) {
+    const reader = new GobReader(stream.subarray(at));
+    const content = reader.bytes();
+    const bytes = stream.subarray(at, at + reader.offset);
+    at += reader.offset;
+    yield { bytes, content, typeId: new GobReader(content).smallInt() };
+  }
+}

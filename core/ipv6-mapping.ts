@@ -1,0 +1,160 @@
+/**
+ * Derives overlay IPv6 addresses from IPv4 addresses. A derived address is a network-wide /96
+ * prefix followed by the IPv4 address, so it needs no separate allocation, storage or gossip. It is
+ * unique whenever the IPv4 address is, and subnets map one to one: 10.32.0.0/12 becomes
+ * PREFIX:a20:0/108.
+ *
+ * An interface may have both addresses or only one. The allocator always tracks the IPv4 address,
+ * even for an IPv6-only interface.
+ */
+import { digest64 } from './crypto/digest.js';
+import { RequestError } from './errors.js';
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  type Ip,
+  ipBytes,
+  ipFromBytes,
+  isIpv6,
+  networkOf,
+  parseCidr,
+} from './ip.js';
+
+/** Length of the IPv6 prefix that precedes the embedded IPv4 address. */
+export const DERIVED_IPV6_PREFIX_BITS = 96;
+const PREFIX_BYTES = DERIVED_IPV6_PREFIX_BITS / 8;
+
+/**
+ * Derives a unique local prefix (RFC 4193) from the IPv4 range. The prefix must not depend on
+ * secrets, because workloads could use it to guess them. It also must not depend on the founding
+ * hosts, because pods and Docker networks cannot be renumbered when two networks merge.
+ */
+export function defaultIpv6Range(ipv4Range: Cidr): Cidr {
+  const digest = digest64(`weave-net ${formatCidr(networkOf(ipv4Range))}`);
+  const bytes = Buffer.alloc(16);
+  bytes.writeBigUInt64BE(digest, 1);
+  bytes[0] = 0xfd;
+  bytes.fill(0, 6);
+  return { address: ipFromBytes(bytes), prefixLength: DERIVED_IPV6_PREFIX_BITS };
+}
+
+export class Ipv6Mapping {
+  /** The /96 prefix of the derived addresses, or null if IPv6 is disabled. */
+  readonly range: Cidr | null;
+
+  /** Creates a mapping that uses the first /96 of `range`. A null range disables IPv6. */
+  constructor(range: Cidr | null) {
+    this.range = range && { address: range.address, prefixLength: DERIVED_IPV6_PREFIX_BITS };
+  }
+
+  /**
+   * Returns the derived IPv6 address, such as `PREFIX:a20:5/108` for `10.32.0.5/12`, or null if
+   * IPv6 is disabled.
+   */
+  toIpv6({ address, prefixLength }: Cidr): Cidr | null {
+    if (this.range === null) return null;
+    const bytes = ipBytes(this.range.address);
+    bytes.set(ipBytes(address), PREFIX_BYTES);
+    return { address: ipFromBytes(bytes), prefixLength: prefixLength + DERIVED_IPV6_PREFIX_BITS };
+  }
+
+  /**
+   * Returns the IPv4 address that the allocator tracks for an address, or null for an IPv6 address
+   * outside the prefix.
+   */
+  toIpv4(address: Ip): Ip | null {
+    if (!isIpv6(address)) return address;
+    if (this.range === null || !cidrContains(this.range, address)) return null;
+    return ipFromBytes(ipBytes(address).subarray(PREFIX_BYTES));
+  }
+
+  /**
+   * Returns the IPv4 CIDR that corresponds to a CIDR, or null for an IPv6 network that is not
+   * within the prefix.
+   */
+  toIpv4Cidr({ address, prefixLength }: Cidr): Cidr | null {
+    if (!isIpv6(address)) return { address, prefixLength };
+    const ipv4 = prefixLength < DERIVED_IPV6_PREFIX_BITS ? null : this.toIpv4(address);
+    return ipv4 && { address: ipv4, prefixLength: prefixLength - DERIVED_IPV6_PREFIX_BITS };
+  }
+
+  /**
+   * Like `toIpv4Cidr`, but for user input.
+   * @throws {RequestError} `ipv6-outside` if the address is not within the prefix.
+   */
+  requireIpv4Cidr(cidr: Cidr): Cidr {
+    const ipv4 = this.toIpv4Cidr(cidr);
+    if (ipv4 !== null) return ipv4;
+    const why =
+      this.range === null
+        ? 'IPv6 is disabled for workloads, because this host has no IPv6 support or --ipalloc-range or --ipalloc-range6 is empty'
+        : `the IPv6 addresses of workloads are in ${formatCidr(this.range)}`;
+    throw new RequestError('ipv6-outside', `${formatCidr(cidr)} can't be used: ${why}`);
+  }
+
+  /**
+   * Returns the derived addresses to add to and remove from an interface. IPv6 may have been
+   * enabled, disabled or renumbered since the interface was created.
+   * @param present The interface's current addresses.
+   * @param given The addresses that were assigned to the interface.
+   */
+  diff(present: readonly Cidr[], given: readonly Cidr[]) {
+    const has = (list: readonly Cidr[], { address }: Cidr): boolean =>
+      list.some((one) => one.address === address);
+    const own = present.filter((cidr) => has(given, cidr));
+    const expected = this.withDerived(own);
+    const wasDerived = (cidr: Cidr): boolean => {
+      const former = new Ipv6Mapping(isIpv6(cidr.address) ? cidr : null);
+      const derived = own.flatMap((one) => (isIpv6(one.address) ? [] : (former.toIpv6(one) ?? [])));
+      return derived.some((candidate) => formatCidr(candidate) === formatCidr(cidr));
+    };
+    return {
+      missing: expected.filter((cidr) => !has(present, cidr)),
+      stale: present.filter((cidr) => wasDerived(cidr) && !has(expected, cidr)),
+    };
+  }
+
+  /**
+   * Returns the given addresses plus the derived IPv6 address of each IPv4 address, without
+   * duplicates.
+   */
+  withDerived(cidrs: readonly Cidr[]): readonly Cidr[] {
+    const derived = cidrs
+      .filter(({ address }) => !isIpv6(address))
+      .map((cidr) => this.toIpv6(cidr));
+    const all = new Map([...cidrs, ...derived].flatMap((one) => (one ? [[one.address, one]] : [])));
+    return [...all.values()];
+  }
+
+  /**
+   * Adds derived IPv6 addresses to a list of CIDR strings. Allocation requests (`net:…`) are passed
+   * through unchanged.
+   */
+  withDerivedStrings(cidrs: readonly string[]): readonly string[] {
+    const all = cidrs.flatMap((text) =>
+      text.startsWith('net:') ? text : this.withDerived([parseCidr(text)]).map(formatCidr),
+    );
+    return [...new Set(all)];
+  }
+
+  /**
+   * Returns one address per allocation. A derived IPv6 address is kept only if its IPv4 address is
+   * absent, and IPv6 addresses outside the prefix are dropped.
+   */
+  withoutDerived(cidrs: readonly Cidr[]): readonly Cidr[] {
+    const present = new Set(cidrs.map(({ address }) => address));
+    return cidrs.filter(({ address }) => {
+      const ipv4 = this.toIpv4(address);
+      return ipv4 === address || (ipv4 !== null && !present.has(ipv4));
+    });
+  }
+
+  /**
+   * Returns the distinct IPv4 addresses that the allocator tracks for an interface with these
+   * addresses.
+   */
+  allocated(cidrs: readonly Cidr[]): readonly Cidr[] {
+    return this.withoutDerived(cidrs).flatMap((cidr) => this.toIpv4Cidr(cidr) ?? []);
+  }
+}

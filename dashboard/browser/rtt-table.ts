@@ -1,0 +1,65 @@
+/**
+ * Combines the RTTs that this router measured with those that other hosts published, and finds slow
+ * hosts.
+ */
+import {
+  decodeRoundTripTimes,
+  type NetworkHistory,
+  type OverviewHost,
+} from '../../api/overview.js';
+
+/**
+ * A host is slow if its median RTT exceeds both this multiple of the 90th percentile and
+ * SLOW_FROM_MS.
+ */
+const SLOW_FACTOR = 2;
+const SLOW_FROM_MS = 10;
+
+export class RttTable {
+  /** The encoded RTT records of the other hosts, by peer name. */
+  records: NetworkHistory['roundTrips'] = {};
+  /** The median RTT of each slow host, by host index, slowest first. */
+  slow: ReadonlyMap<number, number> = new Map();
+  #published = new Map<string, ReadonlyMap<string, number>>();
+  #hosts: readonly OverviewHost[] = [];
+
+  update(hosts: readonly OverviewHost[], pages: NetworkHistory['roundTrips']): void {
+    if (pages !== this.records) {
+      this.#published = new Map(
+        Object.entries(pages).map(([from, one]) => [from, decodeRoundTripTimes(one)]),
+      );
+    }
+    this.records = pages;
+    this.#hosts = hosts;
+    // Use the measurements of all hosts, because in a large network this router has few direct
+    // connections.
+    const medians = hosts.flatMap((_, host): [number, number][] => {
+      const median = quantile(
+        0.5,
+        hosts.flatMap((__, other) => this.between(host, other) ?? []),
+      );
+      return median === undefined ? [] : [[host, median]];
+    });
+    const usual =
+      quantile(
+        0.9,
+        medians.map(([, median]) => median),
+      ) ?? 0;
+    const slow = medians.filter(([, ms]) => ms > Math.max(SLOW_FACTOR * usual, SLOW_FROM_MS));
+    this.slow = new Map(slow.sort((a, b) => b[1] - a[1]));
+  }
+
+  /**
+   * Returns the RTT between two hosts in milliseconds, or null if it was not measured. Local
+   * measurements take precedence because they are more recent.
+   */
+  between(from: number, to: number): number | null {
+    if (from === to) return null;
+    const own = from === 0 || to === 0 ? this.#hosts[from + to]?.path?.milliseconds : null;
+    const [a, b] = [this.#hosts[from]?.name ?? '', this.#hosts[to]?.name ?? ''];
+    return own ?? this.#published.get(a)?.get(b) ?? this.#published.get(b)?.get(a) ?? null;
+  }
+}
+
+const quantile = (fraction: number, values: number[]): number | undefined =>
+  values.sort((a, b) => a - b)[Math.floor(fraction * (values.length - 1))];

@@ -1,0 +1,142 @@
+/**
+ * Publishes this host's DNS names as signed records in the record store, so that no host can
+ * register or remove another host's names. Each name is stored in one record, and a name that is in
+ * no record has been removed.
+ *
+ *   for each name: hostname ‖ container id ‖ type ‖ data ‖ version u64
+ *
+ * Strings are prefixed with a u16 length. A Docker-style ID of 64 hex digits is written as the
+ * HEX_ID marker followed by 32 bytes. Legacy peers publish no records, so their names are accepted
+ * unsigned (legacy/name-channel.ts).
+ */
+import { ByteReader, ByteWriter, fromHex, fromUtf8, toHex, utf8 } from '../core/bytes.js';
+import { DecodeError } from '../core/errors.js';
+import type { PeerName } from '../core/peer-name.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
+import {
+  isLive,
+  MAX_CONTAINER_ID_CHARS,
+  MAX_HOSTNAME_CHARS,
+  MAX_VERSION,
+  type NameEntry,
+  nameEntryKey,
+} from './name-entry.js';
+import type { NameRegistry } from './names.js';
+import { parseRecord, type RecordData } from './record-data.js';
+
+/**
+ * Maximum number of names per record. Every change re-signs one record and sends it to all hosts.
+ */
+export const MAX_NAMES_PER_RECORD = 16;
+const HEX_ID = 0xffff;
+const HEX_ID_BYTES = 32;
+
+export class NameRecordSync {
+  readonly #store: RecordPubSub;
+  /** The names in each record, keyed by entry identity. BOUNDED by the size of the name table. */
+  readonly #records: Map<string, NameEntry>[] = [];
+  /** Maps each entry's identity to the index of its record. */
+  readonly #recordIndexes = new Map<string, number>();
+
+  constructor(names: NameRegistry, records: RecordPubSub) {
+    this.#store = records;
+    records.subscribe(HOST_RECORD_TYPE.names, {
+      decode: (content, { origin: author }) => decodeNames(content, author),
+      onRecords: (host, pages) => {
+        if (names.isKnownPeer(host)) names.replace(host, pages.flat());
+        else names.table.dropPeer(host);
+      },
+    });
+    this.write(names.own());
+  }
+
+  /** Republishes the records that contain the changed local names. */
+  write(changed: readonly NameEntry[]): void {
+    const touched = new Set<number>();
+    for (const entry of changed) {
+      const identity = nameEntryKey(entry);
+      const place = this.#recordIndexes.get(identity);
+      const known = place === undefined ? undefined : this.#records[place]?.get(identity);
+      if (isLive(entry) ? known?.version === entry.version : known === undefined) continue;
+      const number = place ?? this.#findFreeRecord();
+      const page = this.#records[number] as Map<string, NameEntry>;
+      if (isLive(entry)) {
+        page.set(identity, entry);
+        this.#recordIndexes.set(identity, number);
+      } else {
+        page.delete(identity);
+        this.#recordIndexes.delete(identity);
+      }
+      touched.add(number);
+    }
+    for (const number of touched) {
+      const names = this.#records[number]?.values() ?? [];
+      this.#store.publish(HOST_RECORD_TYPE.names, number, encodeNames(names));
+    }
+  }
+
+  #findFreeRecord(): number {
+    const number = this.#records.findIndex(({ size }) => size < MAX_NAMES_PER_RECORD);
+    return number >= 0 ? number : this.#records.push(new Map()) - 1;
+  }
+}
+
+/** Encodes the names of one record. An empty list encodes to zero bytes. */
+export function encodeNames(names: Iterable<NameEntry>): Uint8Array {
+  const writer = new ByteWriter();
+  const text = (value: string): void => {
+    const bytes = utf8(value);
+    writer.u16be(bytes.length).bytes(bytes);
+  };
+  for (const { hostname, containerId, type, data, version } of names) {
+    text(hostname);
+    if (/^[0-9a-f]{64}$/.test(containerId)) writer.u16be(HEX_ID).bytes(fromHex(containerId));
+    else text(containerId);
+    text(type);
+    text(data);
+    writer.u64be(BigInt(version));
+  }
+  return writer.finish();
+}
+
+/**
+ * Decodes the names in one record, skipping those with an unsupported type or invalid data.
+ * @throws {DecodeError} `truncated` or `names-invalid`.
+ */
+export function decodeNames(content: Uint8Array, origin: PeerName): NameEntry[] {
+  const reader = new ByteReader(content);
+  const text = (): string => {
+    const length = reader.u16be();
+    return length === HEX_ID ? toHex(reader.bytes(HEX_ID_BYTES)) : fromUtf8(reader.bytes(length));
+  };
+  const names: NameEntry[] = [];
+  for (let count = 1; reader.remaining > 0; count++) {
+    const [hostname, containerId, type, data] = [text(), text(), text(), text()];
+    const version = Number(reader.u64be());
+    const isTooLong =
+      hostname.length > MAX_HOSTNAME_CHARS || containerId.length > MAX_CONTAINER_ID_CHARS;
+    if (count > MAX_NAMES_PER_RECORD || isTooLong || version > MAX_VERSION) {
+      throw new DecodeError(
+        'names-invalid',
+        "a peer's DNS name record exceeds the count, length or version limit",
+      );
+    }
+    const record = parseForeign(type, data);
+    if (record === null) continue;
+    names.push({ ...record, hostname, origin, containerId, version, tombstone: 0 });
+  }
+  return names;
+}
+
+/**
+ * Parses record data from a peer. Returns null if it is not understood, as can happen with a newer
+ * peer.
+ */
+function parseForeign(type: string, data: string): RecordData | null {
+  try {
+    return parseRecord(type, data);
+  } catch (error) {
+    if (error instanceof DecodeError) return null;
+    throw error;
+  }
+}

@@ -1,0 +1,81 @@
+/**
+ * Detects a fast path on which frames are sent but nothing is received.
+ *
+ *   answered ──frames sent, or a stream ends──▶ asking ──▶ doubted ──▶ dead
+ *       ▲────────────── a frame or a probe reply arrives ─────────┘
+ *
+ * A stalled router does not reply to probes, but its kernel keeps forwarding. The path is therefore
+ * declared dead only if data frames have also gone unanswered.
+ */
+
+/** Interval at which both ends poll the kernel's traffic counters. */
+export const COUNTER_POLL_MS = 200;
+export const MAX_ROUND_TRIP_MS = 3_000;
+/**
+ * Time in addition to the RTT before an unanswered path becomes suspect. It is declared dead
+ * DEAD_MS later.
+ */
+const DOUBT_MS = 300;
+const DEAD_MS = 600;
+/**
+ * Minimum duration of traffic that counts as a stream. The end of a stream may indicate a path
+ * failure.
+ */
+const STREAM_MS = 2 * COUNTER_POLL_MS;
+
+export class ReplyMonitor {
+  roundTripMs = MAX_ROUND_TRIP_MS;
+  #state: 'answered' | 'asking' | 'doubted' | 'dead' = 'answered';
+  #untilMs = 0;
+  /** Whether frames have been sent since the last reply. */
+  #awaitingReply = false;
+  /** Times of the first and last polls in the latest period during which frames were sent. */
+  #streamMs = { from: 0, to: Number.NEGATIVE_INFINITY };
+
+  /** Whether the peer should be probed. */
+  get isProbing(): boolean {
+    return this.#state === 'asking' || this.#state === 'doubted';
+  }
+
+  get isDead(): boolean {
+    return this.#state === 'dead' && this.#awaitingReply;
+  }
+
+  /** The deadline for a reply, or null if no reply is expected. */
+  get deadlineMs(): number | null {
+    return this.isProbing ? this.#untilMs : null;
+  }
+
+  /** Updates the state. Call this after each poll of the kernel's traffic counters. */
+  handleFrames(hasSent: boolean, hasReceived: boolean, nowMs: number): void {
+    const { from, to } = this.#streamMs;
+    const hasEnded = !hasSent && to - from >= STREAM_MS && nowMs - to >= COUNTER_POLL_MS / 2;
+    if (hasSent) this.#streamMs = { from: nowMs - to > STREAM_MS ? nowMs : from, to: nowMs };
+    else if (hasEnded) this.#streamMs = { from: to, to };
+    if (hasReceived) {
+      this.handleAnswer();
+      return;
+    }
+    this.#awaitingReply ||= hasSent;
+    if (this.#state !== 'answered' || !(hasSent || hasEnded)) return;
+    this.#state = 'asking';
+    this.#untilMs = nowMs + DOUBT_MS + this.roundTripMs;
+  }
+
+  handleAnswer(): void {
+    this.#state = 'answered';
+    this.#awaitingReply = false;
+  }
+
+  /**
+   * Advances the state if the deadline has passed. Returns true if the path has just become
+   * suspect.
+   */
+  handleTimeout(nowMs: number): boolean {
+    if (!this.isProbing || nowMs < this.#untilMs) return false;
+    this.#state = this.#state === 'asking' ? 'doubted' : 'dead';
+    // Measure from now, so that a stall of this thread does not count against the peer.
+    this.#untilMs = nowMs + DEAD_MS;
+    return this.#state === 'doubted';
+  }
+}

@@ -1,0 +1,155 @@
+/**
+ * A GSO frame, as delivered by a device with segmentation offload: one set of headers followed by
+ * the payload of many TCP segments or UDP datagrams. Each segment gets the headers that the
+ * sender's NIC would have generated, with a partial checksum.
+ * Source: RFC 9293 section 3.1, RFC 768, RFC 8200 section 8.1, and
+ * Documentation/networking/segmentation-offloads.rst in the Linux kernel.
+ */
+import { completeChecksum, foldSum, sumWords } from './checksum.js';
+import { TCP, type TransportProtocol } from './transport.js';
+
+const TCP_FIN = 0x01;
+const TCP_PSH = 0x08;
+const TCP_CWR = 0x80;
+/**
+ * Maximum header size. Ethernet with two VLAN tags, IPv6 and the longest TCP header need 122 bytes,
+ * which leaves room for extension headers.
+ */
+const MAX_HEADER_BYTES = 256;
+const EMPTY = new Uint8Array(0);
+
+/** A parsed GSO frame, filled in by `describe`. The payload is not copied. */
+export class GsoFrame {
+  buffer: Uint8Array = EMPTY;
+  /** Offset of the frame in the buffer. */
+  offset = 0;
+  /** Size of each segment's headers, including the Ethernet header. */
+  headerBytes = 0;
+  /** Payload size of every segment except the last. */
+  segmentBytes = 0;
+  payloadBytes = 0;
+  count = 0;
+  transport: TransportProtocol = TCP;
+  readonly #header = new Uint8Array(MAX_HEADER_BYTES);
+  readonly #headerView = new DataView(this.#header.buffer);
+  /** A 32-bit view of the header in host byte order (little-endian), for fast copying. */
+  readonly #headerWords = new Int32Array(this.#header.buffer);
+  #ip = 0;
+  #start = 0;
+  #isIpv6 = false;
+  #sequence = 0;
+  #id = 0;
+  #flags = 0;
+  /** Precomputed checksum terms that all segments share. */
+  #ipSum = 0;
+  #pseudoSum = 0;
+
+  /**
+   * Parses and copies the frame's headers without modifying the buffer. Returns false if the
+   * arguments are inconsistent with the frame.
+   * @param ip, start Offsets of the IP and transport headers within the frame.
+   */
+  describe(
+    buffer: Uint8Array,
+    view: DataView,
+    offset: number,
+    frameBytes: number,
+    transport: TransportProtocol,
+    ip: number,
+    start: number,
+    segmentBytes: number,
+  ): boolean {
+    const least = start + transport.headerBytes;
+    if (least > frameBytes || start < ip + 20 || segmentBytes === 0) return false;
+    const isIpv6 = view.getUint8(offset + ip) >>> 4 === 6;
+    if (isIpv6 && start < ip + 40) return false;
+    const headerBytes =
+      transport === TCP ? start + (view.getUint8(offset + start + 12) >>> 4) * 4 : least;
+    if (headerBytes < least || headerBytes > Math.min(frameBytes, MAX_HEADER_BYTES)) return false;
+    this.buffer = buffer;
+    this.offset = offset;
+    this.headerBytes = headerBytes;
+    this.segmentBytes = segmentBytes;
+    this.payloadBytes = frameBytes - headerBytes;
+    this.count = Math.max(1, Math.ceil(this.payloadBytes / segmentBytes));
+    this.transport = transport;
+    this.#ip = ip;
+    this.#start = start;
+    this.#isIpv6 = isIpv6;
+    const header = this.#header;
+    for (let i = 0; i < headerBytes; i++) header[i] = buffer[offset + i] as number;
+    this.#prepare();
+    return true;
+  }
+
+  /** Returns the payload size of the segment at `index`. */
+  payloadBytesOf(index: number): number {
+    return Math.min(this.segmentBytes, this.payloadBytes - index * this.segmentBytes);
+  }
+
+  /** Returns the buffer offset of a segment's payload. */
+  payloadOffsetOf(index: number): number {
+    return this.offset + this.headerBytes + index * this.segmentBytes;
+  }
+
+  /** Writes a segment's headers (`headerBytes` long) with a partial checksum. */
+  writeHeader(view: DataView, at: number, index: number, payloadBytes: number): void {
+    const { headerBytes } = this;
+    const words = this.#headerWords;
+    const count = headerBytes >>> 2;
+    for (let i = 0; i < count; i++) view.setInt32(at + i * 4, words[i] as number, true);
+    for (let i = headerBytes & ~3; i < headerBytes; i++) {
+      view.setUint8(at + i, this.#header[i] as number);
+    }
+    const ip = at + this.#ip;
+    const start = at + this.#start;
+    const ipBytes = headerBytes - this.#ip + payloadBytes;
+    if (this.#isIpv6) {
+      view.setUint16(ip + 4, ipBytes - 40);
+    } else {
+      const id = (this.#id + index) & 0xffff;
+      view.setUint16(ip + 2, ipBytes);
+      view.setUint16(ip + 4, id);
+      view.setUint16(ip + 10, ~foldSum(this.#ipSum + ipBytes + id) & 0xffff);
+    }
+    const transportBytes = headerBytes - this.#start + payloadBytes;
+    if (this.transport === TCP) {
+      view.setUint32(start + 4, (this.#sequence + index * this.segmentBytes) >>> 0);
+      let flags = this.#flags;
+      if (index !== 0) flags &= ~TCP_CWR;
+      if (index !== this.count - 1) flags &= ~(TCP_FIN | TCP_PSH);
+      view.setUint8(start + 13, flags);
+    } else {
+      view.setUint16(start + 4, transportBytes);
+    }
+    const open = foldSum(this.#pseudoSum + transportBytes);
+    view.setUint16(start + this.transport.checksumField, open);
+  }
+
+  /** Completes the checksum of a segment whose headers and payload have been written. */
+  complete(view: DataView, at: number, payloadBytes: number): void {
+    const bytes = this.headerBytes - this.#start + payloadBytes;
+    completeChecksum(view, at + this.#start, bytes, this.transport.checksumField);
+  }
+
+  /** Precomputes the header fields and checksum terms that all segments share. */
+  #prepare(): void {
+    const view = this.#headerView;
+    const ip = this.#ip;
+    const { protocol } = this.transport;
+    if (this.transport === TCP) {
+      this.#sequence = view.getUint32(this.#start + 4);
+      this.#flags = view.getUint8(this.#start + 13);
+    }
+    if (this.#isIpv6) {
+      this.#pseudoSum = protocol + sumWords(view, ip + 8, 32);
+      return;
+    }
+    this.#id = view.getUint16(ip + 4);
+    view.setUint16(ip + 2, 0);
+    view.setUint16(ip + 4, 0);
+    view.setUint16(ip + 10, 0);
+    this.#ipSum = sumWords(view, ip, this.#start - ip);
+    this.#pseudoSum = protocol + sumWords(view, ip + 12, 8);
+  }
+}

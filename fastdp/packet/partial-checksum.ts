@@ -1,0 +1,107 @@
+/**
+ * Detects and completes partial checksums, in which the TCP or UDP checksum field holds only the
+ * pseudo-header sum, as with checksum offload. v3 peers exchange frames with partial checksums
+ * because the whole datagram is already protected, so neither router has to sum the payload.
+ *
+ * There is no flag: a checksum is treated as partial if it equals the pseudo-header sum. One in
+ * 65,536 complete checksums also matches. Completing such a checksum leaves it unchanged if it was
+ * correct, and otherwise hides an error no more often than any 16-bit checksum does.
+ * Source: RFC 768, RFC 9293 3.1, RFC 8200 8.1; VIRTIO 1.2 section 5.1.6.2.
+ */
+import { ETHERNET_HEADER_BYTES } from '../../core/limits.js';
+import { completeChecksum, ViewCache } from './checksum.js';
+import { readU16 } from './datagram-layout.js';
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from './frame.js';
+import { findTransportProtocol } from './transport.js';
+
+const ETHERTYPE_VLAN = 0x8100;
+const ETHERTYPE_QINQ = 0x88a8;
+const IPV4_BYTES = 20;
+const IPV6_BYTES = 40;
+/** Mask for the IPv4 More Fragments flag and the fragment offset. */
+const FRAGMENT_MASK = 0x3fff;
+
+/** Detects partial checksums. The public fields describe the most recent match. */
+export class PartialChecksum {
+  /** Offset of the transport header within the frame. */
+  transport = 0;
+  /** Offset of the checksum field within the transport header. */
+  field = 0;
+  readonly #views = new ViewCache();
+
+  /**
+   * Returns true if the frame has a partial checksum. Only unpadded, unfragmented TCP and UDP
+   * packets are considered, with at most two VLAN tags and no IPv6 extension headers.
+   */
+  find(buffer: Uint8Array, offset: number, frameBytes: number): boolean {
+    let ip = ETHERNET_HEADER_BYTES;
+    if (frameBytes < ip + IPV4_BYTES + 8) return false;
+    let type = readU16(buffer, offset + ip - 2);
+    while (type === ETHERTYPE_VLAN || type === ETHERTYPE_QINQ) {
+      ip += 4;
+      if (ip > ETHERNET_HEADER_BYTES + 8 || frameBytes < ip + IPV4_BYTES + 8) return false;
+      type = readU16(buffer, offset + ip - 2);
+    }
+    if (type === ETHERTYPE_IPV4) return this.#findIpv4(buffer, offset, ip, frameBytes);
+    if (type === ETHERTYPE_IPV6) return this.#findIpv6(buffer, offset, ip, frameBytes);
+    return false;
+  }
+
+  /** Completes the frame's checksum in place if it is partial. */
+  complete(buffer: Uint8Array, offset: number, frameBytes: number): void {
+    if (!this.find(buffer, offset, frameBytes)) return;
+    const { transport, field } = this;
+    const view = this.#views.of(buffer);
+    completeChecksum(view, offset + transport, frameBytes - transport, field);
+  }
+
+  #findIpv4(buffer: Uint8Array, offset: number, ip: number, frameBytes: number): boolean {
+    const at = offset + ip;
+    const version = buffer[at] as number;
+    const headerBytes = (version & 0x0f) * 4;
+    if (version >>> 4 !== 4 || headerBytes < IPV4_BYTES) return false;
+    if ((readU16(buffer, at + 6) & FRAGMENT_MASK) !== 0) return false;
+    if (readU16(buffer, at + 2) !== frameBytes - ip) return false;
+    return this.#test(
+      buffer,
+      offset,
+      ip + headerBytes,
+      frameBytes,
+      buffer[at + 9] as number,
+      12,
+      ip,
+    );
+  }
+
+  #findIpv6(buffer: Uint8Array, offset: number, ip: number, frameBytes: number): boolean {
+    const at = offset + ip;
+    if (frameBytes < ip + IPV6_BYTES + 8 || (buffer[at] as number) >>> 4 !== 6) return false;
+    if (readU16(buffer, at + 4) !== frameBytes - ip - IPV6_BYTES) return false;
+    const transport = ip + IPV6_BYTES;
+    return this.#test(buffer, offset, transport, frameBytes, buffer[at + 6] as number, 8, ip);
+  }
+
+  /** Returns true if the checksum field equals the pseudo-header sum. */
+  #test(
+    buffer: Uint8Array,
+    offset: number,
+    transport: number,
+    frameBytes: number,
+    protocol: number,
+    addresses: number,
+    ip: number,
+  ): boolean {
+    const field = findTransportProtocol(protocol)?.checksumField;
+    if (field === undefined) return false;
+    const bytes = frameBytes - transport;
+    if (bytes < field + 2) return false;
+    let sum = protocol + bytes;
+    const end = offset + ip + (addresses === 12 ? IPV4_BYTES : IPV6_BYTES);
+    for (let at = offset + ip + addresses; at < end; at += 2) sum += readU16(buffer, at);
+    while (sum > 0xffff) sum = (sum & 0xffff) + (sum >>> 16);
+    if (readU16(buffer, offset + transport + field) !== sum) return false;
+    this.transport = transport;
+    this.field = field;
+    return true;
+  }
+}

@@ -1,0 +1,29 @@
+/**
+ * Restores the interface aliases of workload ports. An alias identifies the workload behind a port,
+ * but some monitoring tools overwrite the aliases of all interfaces.
+ */
+
+import { isWorkloadPort } from '../linux/interface-names.js';
+import type { IpChange } from '../linux/ip-change.js';
+import type { LinkState } from '../linux/link-state.js';
+
+export class PortAliasRestorer {
+  /**
+   * The first alias seen on each port, by interface index. BOUNDED by the number of bridge ports.
+   */
+  #known: ReadonlyMap<number, string> = new Map();
+
+  planRepairs(bridge: string, links: readonly LinkState[]): IpChange[] {
+    const ports = links.filter(
+      ({ master, name, alias }) => master === bridge && isWorkloadPort(name) && alias !== '',
+    );
+    const known = new Map(
+      ports.map(({ index, alias }) => [index, this.#known.get(index) ?? alias] as const),
+    );
+    this.#known = known;
+    return ports.flatMap(({ index, name, alias }) => {
+      const own = known.get(index);
+      return own === undefined || own === alias ? [] : [{ setLink: name, alias: own }];
+    });
+  }
+}

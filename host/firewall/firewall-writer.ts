@@ -1,0 +1,222 @@
+/**
+ * Applies all changes to the host's nftables tables. The owner of a table supplies pure functions
+ * that render its state as rules. enforcer.ts decides when to apply them, and this file performs
+ * the I/O. The tables remain after the process exits.
+ */
+import type { Clock } from '../../core/clock.js';
+import { WeaveError } from '../../core/errors.js';
+import type { HostDeps, TableName } from '../linux/host-modules.js';
+import {
+  type EnforcerAction,
+  type RuleCompiler,
+  RuleEnforcer,
+  type RulesObserver,
+} from './enforcer.js';
+
+export interface ManagedTablesSpec<State> {
+  readonly tables: readonly TableName[];
+  readonly rules: RuleCompiler<State>;
+  readonly observer?: RulesObserver<State>;
+  /** How long to wait for further changes before starting a transaction. */
+  readonly gatherMs?: number;
+}
+
+type FilterDeps = Pick<HostDeps, 'nft' | 'netns' | 'env'>;
+
+export class FirewallWriter {
+  readonly #deps: FilterDeps;
+  readonly #kept = new Set<{ stop(): Promise<void> }>();
+
+  constructor(deps: FilterDeps) {
+    this.#deps = deps;
+  }
+
+  /** Registers tables to keep in sync. Nothing is applied until `start` is called on the result. */
+  keep<State>(tables: ManagedTablesSpec<State>): ManagedTables<State> {
+    const kept = new ManagedTables(tables, this.#deps);
+    this.#kept.add(kept);
+    return kept;
+  }
+
+  /**
+   * Applies a one-off `nft` script as a single transaction.
+   * @throws {WeaveError} `nft-failed` if the script is rejected.
+   */
+  apply(script: string): Promise<void> {
+    return this.#deps.nft.apply(this.#deps.netns.host, script);
+  }
+
+  /** Stops maintaining all tables, and leaves their rules in place. */
+  async stop(): Promise<void> {
+    await Promise.all([...this.#kept].map((kept) => kept.stop()));
+  }
+}
+
+const stopping = (): WeaveError =>
+  new WeaveError('stopping', 'cannot update nftables rules because the router is stopping');
+
+interface Waiter {
+  readonly resolve: () => void;
+  readonly reject: (error: unknown) => void;
+}
+
+/** Keeps one owner's nftables tables in sync with its desired state. */
+export class ManagedTables<State> {
+  readonly #tables: readonly TableName[];
+  readonly #deps: FilterDeps;
+  readonly #clock: Clock;
+  readonly #enforcer: RuleEnforcer<State>;
+  #timer: NodeJS.Timeout | undefined;
+  #waiters: Waiter[] = [];
+  #endWatch: (() => Promise<void>) | null = null;
+  #isRunning = false;
+  /** Resolves when the `nft` script in progress has finished. */
+  #pendingScript: Promise<void> = Promise.resolve();
+
+  constructor(
+    { tables, rules, observer = {}, gatherMs = 3 }: ManagedTablesSpec<State>,
+    deps: FilterDeps,
+  ) {
+    this.#tables = tables;
+    this.#deps = deps;
+    this.#clock = deps.env.clock;
+    this.#enforcer = new RuleEnforcer(rules, observer, gatherMs);
+  }
+
+  get phase(): 'starting' | 'waiting' | 'enforcing' {
+    return this.#enforcer.phase;
+  }
+
+  get isRunning(): boolean {
+    return this.#isRunning;
+  }
+
+  /** Whether the kernel's tables match the desired state. */
+  get isSettled(): boolean {
+    return this.#enforcer.isSettled;
+  }
+
+  /** The error from the last transaction, or null if it succeeded. */
+  get lastError(): unknown {
+    return this.#enforcer.lastError;
+  }
+
+  /**
+   * Starts maintaining the tables. Tables from a previous run are kept until `handleSynced` has
+   * been called, which may happen before `start`. Idempotent.
+   */
+  start(): void {
+    if (this.#isRunning) return;
+    this.#isRunning = true;
+    const { nft, netns } = this.#deps;
+    this.#endWatch = nft.watch(netns.host, this.#tables, () => {
+      this.#enforcer.handleExternalChange(this.#clock.nowMs());
+      this.#drive();
+    });
+    // The tables may have changed while they were not being watched.
+    if (this.phase === 'enforcing') this.#enforcer.handleExternalChange(this.#clock.nowMs());
+    else this.#enforcer.handleFound(this.#tablesExist(), this.#clock.nowMs());
+    this.#drive();
+  }
+
+  /** Starts enforcing the desired state. Call this once the complete state is known. */
+  handleSynced(): void {
+    this.#enforcer.handleSynced(this.#clock.nowMs());
+    this.#drive();
+  }
+
+  handleChange(): void {
+    this.#enforcer.handleChange(this.#clock.nowMs());
+    this.#drive();
+  }
+
+  /**
+   * Resolves once the kernel's tables match the current desired state.
+   * @throws {WeaveError} If the kernel rejects the rules, or `stopping` if the tables are not being
+   *   maintained.
+   */
+  async settle(): Promise<void> {
+    if (!this.#isRunning) throw stopping();
+    const settled = new Promise<void>((resolve, reject) => this.#waiters.push({ resolve, reject }));
+    this.#enforcer.handleAwaited(this.#clock.nowMs());
+    this.#drive();
+    await settled;
+  }
+
+  /** Stops maintaining the tables, and leaves the rules in place. `start` may be called again. */
+  async stop(): Promise<void> {
+    this.#isRunning = false;
+    clearTimeout(this.#timer);
+    for (const { reject } of this.#waiters.splice(0)) reject(stopping());
+    await this.#pendingScript;
+    await this.#endWatch?.();
+  }
+
+  #tablesExist(): boolean {
+    try {
+      return this.#read() !== '';
+    } catch {
+      // If the tables cannot be read, assume that they exist so that they are not replaced too
+      // early.
+      return true;
+    }
+  }
+
+  #read(): string {
+    const { nft, netns } = this.#deps;
+    return nft.fingerprint(netns.host, this.#tables);
+  }
+
+  /** Performs all actions that are due, and sets a timer for the next one. */
+  #drive(): void {
+    clearTimeout(this.#timer);
+    if (!this.#isRunning) return;
+    for (
+      let action = this.#enforcer.pollAction(this.#clock.nowMs());
+      action !== null;
+      action = this.#enforcer.pollAction(this.#clock.nowMs())
+    ) {
+      this.#perform(action);
+    }
+    const { isSettled, lastError: fault } = this.#enforcer;
+    if (isSettled) for (const { resolve } of this.#waiters.splice(0)) resolve();
+    const next = this.#enforcer.nextTimeout();
+    if (next === null) return;
+    // Fail the waiting callers now instead of making them wait for the retry.
+    if (fault !== null) for (const { reject } of this.#waiters.splice(0)) reject(fault);
+    const waitMs = Math.max(0, next.atMs - this.#clock.nowMs());
+    this.#timer = setTimeout(() => this.#drive(), waitMs);
+    // A periodic check should not keep the process alive.
+    if (next.reason === 'check') this.#timer.unref();
+  }
+
+  /**
+   * Performs an action. Scripts are applied asynchronously, and all other actions are synchronous.
+   */
+  #perform(action: EnforcerAction): void {
+    const { nft, netns } = this.#deps;
+    if (action.kind === 'read') {
+      try {
+        this.#enforcer.handleRead(this.#read(), this.#clock.nowMs());
+      } catch (error) {
+        this.#enforcer.handleReadFailed(error, this.#clock.nowMs());
+      }
+      return;
+    }
+    const { change } = action;
+    if (typeof change === 'string') {
+      this.#pendingScript = nft.apply(netns.host, change).then(
+        () => this.#enforcer.handleApplied(this.#clock.nowMs()),
+        (error: unknown) => this.#enforcer.handleApplyFailed(error, this.#clock.nowMs()),
+      );
+      void this.#pendingScript.then(() => this.#drive());
+      return;
+    }
+    try {
+      nft.changeElements(netns.host, change);
+      this.#enforcer.handleApplied(this.#clock.nowMs());
+    } catch (error) {
+      this.#enforcer.handleApplyFailed(error, this.#clock.nowMs());
+    }
+  }
+}

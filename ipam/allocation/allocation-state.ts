@@ -1,0 +1,382 @@
+/**
+ * Keeps this peer's copy of the ring, its free space and its allocations consistent with each
+ * other. Every allocated address is in one of three states: in a local range and marked as used,
+ * stranded (in a range that another peer owns), or outside the allocation range.
+ * Source: docs/reference/ipam.md 1, 4.4.
+ */
+import { type Cidr, formatIpv4, type Ipv4 } from '../../core/ipv4.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { ANONYMOUS_IDENT, type RingEntry, type RingState } from '../interfaces.js';
+import type { IpamGossipState } from '../peers/codec.js';
+import { MAX_RING_ENTRIES } from '../peers/codec.js';
+import type { IpamPeerTable } from '../peers/peers.js';
+import type { OwnershipVoteResult } from '../peers/range-claims.js';
+import { UnresolvedRingConflicts } from '../peers/unresolved-conflicts.js';
+import { findOwnerInRing, HAND_OVER_INCREMENT, Ring } from '../ring/ring.js';
+import {
+  breakTieByFreeCount,
+  checkMergeable,
+  mergeRings,
+  type RingConflict,
+  type RingConflictResolution,
+} from '../ring/ring-merge.js';
+import { AllocationTable } from '../space/owned-addresses.js';
+import {
+  type AddressRange,
+  MIN_SUBNET_ADDRESSES,
+  rangeContains,
+  rangeSize,
+  rangesOverlap,
+} from '../space/range.js';
+import { LocalAddressSpace, subtractRanges } from '../space/space.js';
+import type { IpamTuning } from '../tuning.js';
+
+export interface AllocationStateOptions {
+  readonly localPeer: PeerName;
+  readonly universe: AddressRange;
+  readonly tuning: IpamTuning;
+}
+
+export interface AllocationStateDeps {
+  readonly peers: IpamPeerTable;
+  /**
+   * Returns the ranges that must not be allocated from, for example because other peers use
+   * addresses in them.
+   */
+  readonly blocked: () => readonly AddressRange[];
+  /** Returns whether the peer itself claims to own the address. See ipam/peers/range-claims.ts. */
+  readonly isHeldBy: (peer: PeerName, address: number) => boolean;
+  /**
+   * Returns whether `peer` claims the address while `silent`, its owner in the local ring, has
+   * never responded.
+   */
+  readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;
+  readonly support: (nowMs: number) => OwnershipVoteResult;
+  readonly askOwners: (nowMs: number) => void;
+  readonly noteCopy: (from: PeerName, objects: boolean) => void;
+  readonly isMisled: () => boolean;
+  readonly count: (event: string) => void;
+  readonly warn: (text: string, fields: Record<string, string>) => void;
+}
+
+type ReceivedRing = NonNullable<IpamGossipState['ring']>;
+
+export interface RingMergeOutcome {
+  readonly isChanged: boolean;
+  /**
+   * Whether another peer owns or recently owned a local range, so that peers must confirm the local
+   * ranges again.
+   */
+  readonly isDisputed: boolean;
+}
+
+export class AllocationState {
+  readonly ring: Ring;
+  readonly space: LocalAddressSpace;
+  readonly owned: AllocationTable;
+  readonly conflicts = new UnresolvedRingConflicts();
+  readonly #options: AllocationStateOptions;
+  readonly #deps: AllocationStateDeps;
+  #reportedAtMs = Number.NEGATIVE_INFINITY;
+  /** Whether the current merge found another owner for a local range. */
+  #isDisputed = false;
+  /** Whether the current merge found a conflict that the other owners have not voted on yet. */
+  #isUndecided = false;
+
+  constructor(options: AllocationStateOptions, deps: AllocationStateDeps) {
+    this.#options = options;
+    this.#deps = deps;
+    this.ring = new Ring(options.universe, options.localPeer);
+    this.space = new LocalAddressSpace(options.tuning.restingAddresses);
+    this.owned = new AllocationTable(options.universe);
+  }
+
+  /**
+   * Updates the free space and the stranded addresses to match the ring. Call this after every ring
+   * change.
+   */
+  syncWithRing(): void {
+    const lost = this.space.setOwned(this.ring.rangesOf(this.#options.localPeer));
+    const stranded = this.owned.heldWithin(lost);
+    for (const address of stranded) this.owned.strand(address);
+    if (stranded.length > 0) this.#reportStranded(stranded);
+    for (const address of [...this.owned.stranded.keys()]) {
+      if (!this.space.owns(address)) continue;
+      this.space.claim(address);
+      this.owned.unstrand(address);
+    }
+  }
+
+  /** Rebuilds the free space from the ring and the restored allocations after a restart. */
+  rebuildFreeSpace(): void {
+    this.space.setOwned(this.ring.rangesOf(this.#options.localPeer));
+    for (const address of this.owned.heldWithin([this.ring.range])) {
+      if (!this.space.claim(address)) this.owned.strand(address);
+    }
+  }
+
+  /** Replaces the local ring with another peer's ring. Workloads keep their addresses. */
+  adoptRing({ entries, seeds }: RingState): void {
+    this.ring.install(entries, seeds);
+    this.conflicts.clear();
+    this.syncWithRing();
+  }
+
+  /**
+   * Transfers the local addresses that a peer is using to that peer, unless they are allocated
+   * here. Returns whether any were transferred.
+   */
+  transferUsed(peer: PeerName, ranges: readonly AddressRange[]): boolean {
+    let isChanged = false;
+    for (const range of ranges) {
+      if (!rangesOverlap(range, this.ring.range)) continue;
+      for (const part of this.space.freeWithin(range)) {
+        // Each transfer permanently adds up to two ring entries, so stop when the ring is half
+        // full.
+        if (this.ring.entries.length > MAX_RING_ENTRIES / 2) return isChanged;
+        this.space.remove(part);
+        this.ring.grant(part, peer);
+        isChanged = true;
+      }
+    }
+    if (isChanged) this.syncWithRing();
+    return isChanged;
+  }
+
+  /**
+   * Returns whether these entries transfer a departing peer's ranges to this peer. Its workloads
+   * may still be using addresses in those ranges, and the message that lists them may have been
+   * lost.
+   */
+  #inherits(entries: readonly RingEntry[]): boolean {
+    const before = new Map(this.ring.entries.map((entry) => [entry.token, entry]));
+    const { localPeer } = this.#options;
+    return entries.some(({ token, peer, version }) => {
+      const old = before.get(token);
+      if (peer !== localPeer || old?.peer === localPeer) return false;
+      return version >= (old?.version ?? 0) + HAND_OVER_INCREMENT;
+    });
+  }
+
+  /**
+   * Corrects the ring of a newly joined host when two live peers claim the same addresses. The
+   * first claim received normally wins, but that claim may have been false, so the new host follows
+   * the majority of its neighbours. A host that owns ranges never does this, because other peers
+   * rely on its vote.
+   * Returns whether the local ring changed.
+   */
+  #settleDisputes(received: ReceivedRing): boolean {
+    const { isHeldBy, noteCopy, isMisled } = this.#deps;
+    const { localPeer } = this.#options;
+    const ownerFor = (token: number): PeerName => {
+      const [ours, theirs] = [this.ring.ownerOf(token), findOwnerInRing(received, token)];
+      const isDisputed = ours !== theirs && ours !== localPeer && theirs !== localPeer;
+      return isDisputed && isHeldBy(ours, token) && isHeldBy(theirs, token) ? theirs : ours;
+    };
+    const entries = this.ring.entries.map((entry) => ({ ...entry, peer: ownerFor(entry.token) }));
+    const objects = entries.some(({ peer }, i) => peer !== this.ring.entries[i]?.peer);
+    noteCopy(received.peer, objects);
+    if (!objects || !isMisled()) return false;
+    this.ring.install(entries, this.ring.seeds);
+    return true;
+  }
+
+  /**
+   * Merges a received ring into the local ring.
+   * @param isFirstHand Whether the ring came directly from the neighbour that wrote it.
+   * @throws {ProtocolError} If `checkMergeable` rejects the ring. No state is changed in that case.
+   */
+  merge(received: ReceivedRing, nowMs: number, isFirstHand = false): RingMergeOutcome {
+    this.#isDisputed = false;
+    this.#isUndecided = false;
+    const { localPeer } = this.#options;
+    checkMergeable(this.ring.state, received);
+    const isNewcomer = isFirstHand && !this.ring.hasOwner(localPeer);
+    const isCorrected = isNewcomer && this.#settleDisputes(received);
+    const { isHeldBy, outweighs } = this.#deps;
+    const support = this.#deps.support(nowMs);
+    const credible = received.entries.filter(({ token, peer }) => {
+      const owner = this.ring.isEmpty ? peer : this.ring.ownerOf(token);
+      if (owner === peer || owner === localPeer || !isHeldBy(owner, token)) return true;
+      return outweighs(peer, owner, token, nowMs);
+    });
+    const theirs = { ...received, entries: credible };
+    const { entries, seeds, changed, raised } = mergeRings(localPeer, this.ring.state, theirs, {
+      isInUse: (range) => support !== 'few' || this.space.isInUse(range),
+      resolve: (conflict) => this.#resolve(conflict, support, nowMs),
+      breakTie: (ours, theirs) => {
+        if (isHeldBy(theirs.peer, theirs.token)) return 'take';
+        return this.#areBothV3(ours.peer, theirs.peer)
+          ? byName(ours.peer, theirs.peer)
+          : breakTieByFreeCount(ours, theirs);
+      },
+    });
+    this.conflicts.settle(received.peer, nowMs);
+    if (this.#isUndecided) this.#deps.askOwners(nowMs);
+    // A newer version of a local entry means that the state on disk was stale or the entry is
+    // forged.
+    const isStale = raised && support !== 'most';
+    const isDisputed = this.#isDisputed || isStale || this.#inherits(entries);
+    if (!changed && !raised) return { isChanged: isCorrected, isDisputed };
+    if (entries.length > MAX_RING_ENTRIES) {
+      this.#deps.count('ipam-ring-full');
+      return { isChanged: false, isDisputed };
+    }
+    this.ring.install(entries, seeds);
+    this.syncWithRing();
+    return { isChanged: true, isDisputed };
+  }
+
+  /** Writes the local free-address counts into the ring. Returns whether the ring changed. */
+  reportFree(nowMs: number): boolean {
+    const isDue = nowMs - this.#reportedAtMs >= this.#options.tuning.freeReportMs;
+    if (isDue) this.#reportedAtMs = nowMs;
+    return this.ring.reportFree(
+      (range) => this.space.countFree(range),
+      // Counting is linear in the number of free ranges, but checking for any free address is
+      // cheap.
+      (before, ranges) => isDue || before > 0 !== ranges.some((r) => this.space.hasFree(r)),
+    );
+  }
+
+  /** Allocates a free, undisputed address within the range. Returns null if there is none. */
+  takeAddress(range: AddressRange): Ipv4 | null {
+    for (const part of this.#undisputed(range)) {
+      const address = this.space.allocate(part);
+      if (address !== null) return address;
+    }
+    return null;
+  }
+
+  /**
+   * Removes a block of free space within the range so that it can be given to another peer. Returns
+   * null if no block is available. A block that contains only a subnet's network or broadcast
+   * address is unusable and is never donated.
+   */
+  donate(range: AddressRange): AddressRange | null {
+    // A donation adds up to two tokens, and peers reject rings larger than MAX_RING_ENTRIES.
+    if (this.ring.entries.length > MAX_RING_ENTRIES - 2) return null;
+    const isSubnet = rangeSize(range) >= MIN_SUBNET_ADDRESSES;
+    const inner = { start: range.start + 1, end: range.end - 1 };
+    const parts = this.#undisputed(range);
+    const useful = parts.filter((part) => !isSubnet || this.#hasFree(part, inner));
+    for (const part of useful) {
+      const given =
+        rangeSize(part) === 1
+          ? this.space.donateAround(part.start as Ipv4, this.#blockSize(), this.#deps.blocked())
+          : this.space.donate(part, isSubnet ? inner : part);
+      if (given !== null) return given;
+    }
+    return null;
+  }
+
+  /** Releases an address. Returns false if it was not allocated to the identifier. */
+  release(ident: string, address: Ipv4): boolean {
+    if (!this.owned.remove(ident, address)) return false;
+    this.space.free(address);
+    return true;
+  }
+
+  hold(ident: string, cidr: Cidr, watched: boolean, anycast = false): void {
+    this.owned.add(ident, cidr, watched, anycast);
+  }
+
+  /**
+   * Records an address that was found in use on this host, regardless of which peer owns its range.
+   */
+  adopt(ident: string, cidr: Cidr, watched: boolean): void {
+    const holder = this.owned.holderOf(cidr.address);
+    if (holder === ident && watched) this.owned.watch(holder);
+    if (holder === ident || (holder !== undefined && ident === ANONYMOUS_IDENT)) return;
+    // The observed owner takes precedence over the stored owner, which may be stale.
+    if (holder !== undefined) this.release(holder, cidr.address);
+    this.owned.add(ident, cidr, watched);
+    if (this.isInUniverse(cidr.address) && !this.space.claim(cidr.address)) {
+      this.owned.strand(cidr.address);
+    }
+  }
+
+  isInUniverse(address: Ipv4): boolean {
+    return rangeContains(this.ring.range, address);
+  }
+
+  /** Returns the parts of the range that are neither disputed nor blocked. */
+  #undisputed(range: AddressRange): readonly AddressRange[] {
+    const excluded = [...this.conflicts.ranges, ...this.#deps.blocked()];
+    return excluded.length === 0 ? [range] : subtractRanges([range], excluded);
+  }
+
+  /**
+   * Returns the size of the block to donate around a claimed address. It is a small fraction of the
+   * free space, so that many remote claims cannot exhaust a small owner.
+   */
+  #blockSize(): number {
+    const most = this.#options.tuning.claimBlockSize;
+    return Math.max(1, Math.min(most, 2 ** Math.floor(Math.log2(this.space.freeCount / 16 + 1))));
+  }
+
+  #hasFree(part: AddressRange, inner: AddressRange): boolean {
+    const start = Math.max(part.start, inner.start);
+    const end = Math.min(part.end, inner.end);
+    return start < end && this.space.countFree({ start, end }) > 0;
+  }
+
+  #resolve(
+    conflict: RingConflict,
+    support: OwnershipVoteResult,
+    nowMs: number,
+  ): RingConflictResolution {
+    const { ours, theirs } = conflict;
+    const { peers, count, warn } = this.#deps;
+    if (support === 'most') count('ipam-claims-refused');
+    if (support === 'unknown') this.#isUndecided = true;
+    if (support !== 'few') return support === 'most' ? 'counter' : 'keep';
+    this.#isDisputed = true;
+    if (this.#areBothV3(ours.peer, theirs.peer)) {
+      count('ipam-conflicts-resolved');
+      const resolution = this.#options.tuning.resolve(conflict);
+      warn('resolved an IP range ownership conflict', {
+        range: conflict.text,
+        resolution: resolution === 'take' ? 'given up' : 'kept',
+        peer: peers.describe(theirs.peer),
+      });
+      return resolution;
+    }
+    // A legacy peer took the range over while this peer was away, and will allocate from it
+    // whatever we do. Give the range up, and claim the addresses that are still in use one by one.
+    if (conflict.kind === 'newer') {
+      count('ipam-conflicts-resolved');
+      warn('IP range was taken over by a Weave Net 2 peer; giving it up', {
+        range: conflict.text,
+        peer: peers.describe(theirs.peer),
+      });
+      return 'take';
+    }
+    count('ipam-conflicts-quarantined');
+    const who = peers.describe(theirs.peer);
+    const reason = `${conflict.text}; ${who} runs Weave Net 2, so the conflict cannot be resolved automatically`;
+    if (this.conflicts.note(conflict, reason, nowMs)) {
+      warn('IP range ownership conflict; pausing allocation from the range', {
+        range: conflict.text,
+        peer: who,
+      });
+    }
+    return 'keep';
+  }
+
+  #areBothV3(a: PeerName, b: PeerName): boolean {
+    const { v3Peers: healers } = this.#deps.peers;
+    return healers.has(a) && healers.has(b);
+  }
+
+  #reportStranded(addresses: readonly Ipv4[]): void {
+    this.#deps.count('ipam-ranges-lost-in-use');
+    this.#deps.warn('addresses in use on this host are in a range that another peer now owns', {
+      addresses: addresses.slice(0, 16).map(formatIpv4).join(' '),
+      count: `${addresses.length}`,
+    });
+  }
+}
+
+const byName = (ours: PeerName, theirs: PeerName): RingConflictResolution =>
+  theirs < ours ? 'take' : 'keep';

@@ -1,0 +1,513 @@
+/**
+ * Records each peer's range claim and evaluates the claims. It decides who owns a range that two
+ * peers claim, whether the local ranges are still confirmed, and which of several rings to keep.
+ * range-handshake.ts exchanges the messages.
+ */
+import { MAX_PEERS } from '../../core/limits.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { chooseRing } from '../ring/choose-ring.js';
+import { type AddressRange, isSameRange } from '../space/range.js';
+import { RangeSet } from '../space/range-set.js';
+import { subtractRanges } from '../space/space.js';
+import type { NamedAddress, RangeClaim, RangeHandshakeMessage } from './codec.js';
+import { MIN_ABSENCE_MS } from './rmpeer-check.js';
+
+/**
+ * How long to wait for a peer's first IPAM message. It may have no allocator, or be a legacy peer
+ * without a ring.
+ */
+export const FIRST_MESSAGE_TIMEOUT_MS = 5_000;
+/**
+ * How long absent owners still count as voters after a peer connects, since more peers often
+ * reconnect right after it.
+ */
+const GATHERING_MS = 500;
+/** Maximum number of rings that are remembered as being used by legacy peers. */
+const MAX_RINGS = 256;
+/** Maximum total number of ranges and addresses stored for all peers. */
+const MAX_STORED_RANGES = 262_144;
+const NOTHING = new RangeSet();
+
+/** The part of the local allocator state that is sent to peers in handshakes. */
+export interface LocalRangeState {
+  /** The ring ID, or 0 if there is no ring. */
+  readonly ring: bigint;
+  readonly universe: AddressRange;
+  readonly owns: readonly AddressRange[];
+  /** Addresses in use locally that are outside `owns`. */
+  readonly strays: readonly AddressRange[];
+  /** How willing this peer is to give up its ring. See choose-ring.ts. */
+  readonly readiness: number;
+}
+
+export interface PeerRangeClaimsDeps {
+  /** Returns the UID of the peer's current router process, or 0 if it is unknown. */
+  readonly uidOf: (peer: PeerName) => bigint;
+  readonly word: () => LocalRangeState;
+  /** Returns the peers that own ranges in the local ring. */
+  readonly owners: () => ReadonlySet<PeerName>;
+  /** Returns whether the peer owns all of these ranges according to the local ring. */
+  readonly isOwner: (peer: PeerName, ranges: readonly AddressRange[]) => boolean;
+  readonly isV3Peer: (peer: PeerName) => boolean;
+  /** Returns whether the peer has a host key and has not been removed from the network. */
+  readonly isMember: (peer: PeerName) => boolean;
+  /** Returns whether the mesh accepts Weave Net 2 peers. */
+  readonly admitsLegacyPeers: () => boolean;
+  /**
+   * Returns false while this peer is running, or has agreed to, a takeover of the given peer's
+   * ranges.
+   */
+  readonly mayConfirm: (peer: PeerName) => boolean;
+}
+
+/** The state that a peer has reported about itself. */
+interface ReportedState {
+  /** UID of the range claim from which `ring` and `owns` were taken. */
+  uid: bigint;
+  version: bigint;
+  /** The peer's ring ID, or null if it has not reported one yet. */
+  ring: bigint | null;
+  readiness: number;
+  universe: AddressRange | null;
+  owns: RangeSet;
+  uses: RangeSet;
+  wanted: readonly AddressRange[];
+  shared: readonly NamedAddress[];
+  /** Number of ranges and addresses stored for this peer, counted towards MAX_STORED_RANGES. */
+  told: number;
+  /**
+   * Whether the peer's ring assigns disputed addresses to a different claimant than the local ring
+   * does. Null if unknown.
+   */
+  objects: boolean | null;
+}
+
+/** The progress of the handshake with a peer. */
+interface HandshakeProgress {
+  /** The peer's latest epoch, or 0 if it has not sent a handshake. */
+  epoch: bigint;
+  /**
+   * Sequence number of the first message sent to the peer in the current epoch, or null if none was
+   * sent.
+   */
+  asked: bigint | null;
+  /** Whether the peer agrees with the local range claim, or null if it has not replied yet. */
+  vote: boolean | null;
+  confirmed: boolean;
+  /** Whether the peer is waiting for a confirmation that had to be withheld. */
+  isRefused: boolean;
+  /**
+   * Sequence numbers of the last message sent to the peer, received from it, and acknowledged by
+   * it.
+   */
+  sent: bigint;
+  received: bigint;
+  answered: bigint;
+  /** Version of the range claim that was last sent to the peer. */
+  toldVersion: bigint;
+  /**
+   * Fingerprint of the last message sent, excluding sequence numbers. Used to suppress duplicates.
+   */
+  summary: string;
+}
+
+interface HandshakeTimers {
+  /** Time at which the wait for the peer's confirmation began. */
+  sinceMs: number;
+  heardMs: number;
+  saidMs: number;
+  repeatAtMs: number;
+  pauseMs: number;
+  /** Whether the wait for the peer's reply has timed out. */
+  isSilent: boolean;
+}
+
+/** Range transfers in progress between the local peer and a remote peer. */
+interface RangeTransfers {
+  /** The last range transferred to the peer, until the peer acknowledges it. */
+  gift: AddressRange | null;
+  /** The last range received from the peer, to be acknowledged in the next message. */
+  accepted: AddressRange | null;
+  /** A space request from the peer that has been deferred. */
+  request: AddressRange | null;
+}
+
+export interface HandshakePeer
+  extends ReportedState,
+    HandshakeProgress,
+    HandshakeTimers,
+    RangeTransfers {}
+
+/**
+ * Whether a majority of range owners confirm the local ranges (`most`), half or more reject them
+ * (`few`), or the vote is still open (`unknown`).
+ */
+export type OwnershipVoteResult = 'most' | 'few' | 'unknown';
+
+export class PeerRangeClaims {
+  readonly #localPeer: PeerName;
+  readonly #deps: PeerRangeClaimsDeps;
+  /**
+   * BOUNDED by the peers in the topology, plus up to MAX_PEERS others that sent a message recently.
+   */
+  readonly #all = new Map<PeerName, HandshakePeer>();
+  /** Total number of ranges and addresses stored for all peers. BOUNDED by MAX_STORED_RANGES. */
+  #storedCount = 0;
+  /** The peers in the topology at the last update. */
+  #known: ReadonlySet<PeerName> = new Set();
+  /** Time at which a peer last connected. */
+  #lastConnectMs = Number.NEGATIVE_INFINITY;
+  /**
+   * The last range claims of members that recently left the topology. `owns` is null if the member
+   * never sent a claim, in which case the local ring applies. BOUNDED by MAX_PEERS.
+   */
+  readonly #lastClaims = new Map<PeerName, { owns: RangeSet | null; atMs: number }>();
+  /** IDs of the rings that legacy peers use. BOUNDED by MAX_RINGS. */
+  readonly #legacyRings = new Set<bigint>();
+  #localClaim: RangeClaim = { uid: 0n, version: 0n, ring: 0n, owns: [] };
+  /**
+   * The last sequence number sent to any peer. The counter is shared, because a peer that we have
+   * forgotten may still remember us, and would discard restarted sequence numbers as stale.
+   */
+  #sequence = 0n;
+  /**
+   * The last sequence number sent before the local ranges grew. Votes on earlier messages do not
+   * cover the new ranges.
+   */
+  #grownAt = 0n;
+  /** Incremented whenever the addresses that any peer uses may have changed. */
+  revision = 0;
+
+  constructor(localPeer: PeerName, deps: PeerRangeClaimsDeps) {
+    this.#localPeer = localPeer;
+    this.#deps = deps;
+  }
+
+  get all(): ReadonlyMap<PeerName, HandshakePeer> {
+    return this.#all;
+  }
+
+  get known(): ReadonlySet<PeerName> {
+    return this.#known;
+  }
+
+  get(peer: PeerName): HandshakePeer | undefined {
+    return this.#all.get(peer);
+  }
+
+  /** The local range claim. Its version is incremented whenever its contents change. */
+  get localClaim(): RangeClaim {
+    const { word, uidOf } = this.#deps;
+    const { ring, owns } = word();
+    const uid = uidOf(this.#localPeer);
+    const before = this.#localClaim;
+    const isKept = before.uid === uid && before.ring === ring && isSameList(before.owns, owns);
+    if (isKept) return before;
+    if (subtractRanges(owns, before.owns).length > 0) this.#grownAt = this.#sequence;
+    this.#localClaim = { uid, version: before.version + 1n, ring, owns };
+    return this.#localClaim;
+  }
+
+  takeNumber(): bigint {
+    return ++this.#sequence;
+  }
+
+  add(peer: PeerName, nowMs: number): HandshakePeer {
+    const partner: HandshakePeer = {
+      uid: 0n,
+      version: 0n,
+      ring: null,
+      readiness: 0,
+      universe: null,
+      owns: NOTHING,
+      uses: NOTHING,
+      wanted: [],
+      shared: [],
+      told: 0,
+      objects: null,
+      epoch: 0n,
+      asked: null,
+      vote: null,
+      confirmed: false,
+      isRefused: false,
+      sent: 0n,
+      received: 0n,
+      answered: 0n,
+      toldVersion: 0n,
+      summary: '',
+      sinceMs: nowMs,
+      heardMs: Number.NEGATIVE_INFINITY,
+      saidMs: Number.NEGATIVE_INFINITY,
+      repeatAtMs: nowMs,
+      pauseMs: 0,
+      isSilent: false,
+      gift: null,
+      accepted: null,
+      request: null,
+    };
+    this.#all.set(peer, partner);
+    this.#lastConnectMs = nowMs;
+    return partner;
+  }
+
+  forget(peer: PeerName): void {
+    this.#storedCount -= this.#all.get(peer)?.told ?? 0;
+    this.#all.delete(peer);
+    this.revision++;
+  }
+
+  /**
+   * Updates the per-peer state after a topology change. `known` is the set of peers now in the
+   * topology.
+   */
+  updateTopology(known: ReadonlySet<PeerName>, nowMs: number): void {
+    const before = this.#known;
+    this.#known = known;
+    this.#keepLastClaims(before, nowMs);
+    for (const peer of known) {
+      if (before.has(peer) || peer === this.#localPeer) continue;
+      this.#lastConnectMs = nowMs;
+      const partner = this.#all.get(peer);
+      if (partner !== undefined) partner.vote = null;
+    }
+  }
+
+  #keepLastClaims(before: ReadonlySet<PeerName>, nowMs: number): void {
+    for (const [peer, { atMs }] of this.#lastClaims) {
+      const isOver = nowMs - atMs >= MIN_ABSENCE_MS || !this.#deps.isMember(peer);
+      if (isOver) this.#lastClaims.delete(peer);
+    }
+    for (const peer of before) {
+      const partner = this.#all.get(peer);
+      if (partner === undefined || this.#known.has(peer) || !this.#deps.isMember(peer)) continue;
+      const hasClaim = partner.ring !== null;
+      const owns = hasClaim ? partner.owns : (this.#lastClaims.get(peer)?.owns ?? null);
+      this.#lastClaims.set(peer, { owns, atMs: nowMs });
+    }
+  }
+
+  /**
+   * Returns whether a range claim comes from the peer's current router process, and the peer table
+   * has room for it.
+   */
+  acceptsClaim(from: PeerName, { uid }: RangeClaim): boolean {
+    const present = this.#deps.uidOf(from);
+    return (
+      (present === 0n || present === uid) && (this.#all.has(from) || this.#all.size < MAX_PEERS)
+    );
+  }
+
+  /**
+   * Stores a peer's range claim. Returns false if that would exceed MAX_STORED_RANGES.
+   * @param others Number of additional ranges and addresses in the same message.
+   */
+  storeClaim(partner: HandshakePeer, { version, ring, owns }: RangeClaim, others: number): boolean {
+    const ranges = RangeSet.of(owns);
+    const told = ranges.ranges.length + others;
+    if (this.#storedCount - partner.told + told > MAX_STORED_RANGES) return false;
+    this.#storedCount += told - partner.told;
+    Object.assign(partner, { told, version, ring, owns: ranges });
+    if (!this.isConsistent(partner)) partner.vote = false;
+    return true;
+  }
+
+  /** Stores the fields of a handshake other than the range claim. */
+  learnUse(partner: HandshakePeer, message: RangeHandshakeMessage): void {
+    partner.readiness = message.readiness;
+    partner.universe = message.universe;
+    partner.uses = RangeSet.of(message.uses);
+    partner.wanted = message.wanted;
+    partner.shared = message.shared;
+    this.revision++;
+  }
+
+  /**
+   * Stores the ring ID and allocation range from a legacy peer's gossip. `ring` is 0 if the peer
+   * has no ring.
+   */
+  storeLegacyState(from: PeerName, ring: bigint, universe: AddressRange | null): void {
+    const partner = this.#all.get(from) as HandshakePeer;
+    partner.ring = ring;
+    partner.universe = universe;
+    const isNew =
+      ring !== 0n && this.#countsForRingChoice(from) && this.#legacyRings.size < MAX_RINGS;
+    if (isNew) this.#legacyRings.add(ring);
+    this.revision++;
+  }
+
+  /** Returns whether the peer's range claim is compatible with the local claim. */
+  isConsistent(partner: HandshakePeer): boolean {
+    const { ring, universe, owns } = this.#deps.word();
+    if (partner.ring === 0n || ring === 0n) return true;
+    if (partner.universe !== null && !isSameRange(partner.universe, universe)) return true;
+    if (partner.ring !== ring) return false;
+    return owns.every((range) => partner.owns.countWithin(range) === 0);
+  }
+
+  /**
+   * Returns whether the local ring agrees with the peer's range claim. This catches a peer that was
+   * restored from a stale disk, even if the current owner of its ranges is unreachable.
+   */
+  agrees(peer: PeerName, { ring, owns }: HandshakePeer): boolean {
+    const isSameRing = ring !== 0n && ring === this.#deps.word().ring;
+    return !isSameRing || this.#deps.isOwner(peer, owns.ranges);
+  }
+
+  /**
+   * Returns the peer's epoch if its range claim can be confirmed, or 0 otherwise. A confirmation is
+   * a promise not to allocate from those ranges.
+   */
+  confirms(peer: PeerName, partner: HandshakePeer): bigint {
+    const isTrue = this.isConsistent(partner) && this.agrees(peer, partner);
+    return isTrue && this.#deps.mayConfirm(peer) ? partner.epoch : 0n;
+  }
+
+  /**
+   * Returns whether to request the peer's ring, because it may be newer than the local copy or is
+   * the preferred ring.
+   */
+  wantsRing(peer: PeerName, partner: HandshakePeer, nowMs: number): boolean {
+    const { ring, universe } = this.#deps.word();
+    if (partner.ring === null || partner.ring === 0n) return false;
+    if (partner.universe !== null && !isSameRange(partner.universe, universe)) return false;
+    if (partner.ring === ring) return !this.isConsistent(partner) || !this.agrees(peer, partner);
+    return partner.ring === this.preferredRing(nowMs);
+  }
+
+  /**
+   * Returns whether the peer claims the address, and is either connected or left so recently that
+   * it may be restarting. A peer that has not sent a claim yet is assumed to agree with the local
+   * ring.
+   */
+  isHeldBy(peer: PeerName, address: number): boolean {
+    if (!this.#deps.mayConfirm(peer)) return false;
+    const partner = this.#all.get(peer);
+    if (partner === undefined || !this.#known.has(peer)) {
+      const last = this.#lastClaims.get(peer);
+      return last !== undefined && (last.owns?.has(address) ?? true);
+    }
+    return partner.ring === null || partner.owns.has(address);
+  }
+
+  /**
+   * Returns whether `peer` claims the address while `silent`, its owner in the local ring, has
+   * timed out without sending anything. Otherwise a fake owner that never responds would keep its
+   * ranges forever.
+   */
+  outweighs(peer: PeerName, silent: PeerName, address: number, nowMs: number): boolean {
+    const [claimant, owner] = [this.#all.get(peer), this.#all.get(silent)];
+    if (claimant === undefined || owner === undefined || owner.ring !== null) return false;
+    const hasHadTime = nowMs - owner.sinceMs >= FIRST_MESSAGE_TIMEOUT_MS;
+    return hasHadTime && this.#known.has(peer) && claimant.owns.has(address);
+  }
+
+  /**
+   * Counts the range owners' votes on the local ranges. Absent owners are only counted just after a
+   * peer has connected.
+   */
+  support(nowMs: number): OwnershipVoteResult {
+    const isGathering = nowMs - this.#lastConnectMs < GATHERING_MS;
+    let [voters, agree, disagree] = [1, 1, 0];
+    for (const peer of this.#deps.owners()) {
+      const partner = this.#all.get(peer);
+      if (peer === this.#localPeer) continue;
+      const isPresent = partner !== undefined && this.#known.has(peer) && !partner.isSilent;
+      if (!isPresent && !isGathering) continue;
+      // Legacy peers do not count as voters, because they never answer handshakes.
+      if (isPresent && partner.epoch === 0n && !this.#deps.isV3Peer(peer)) continue;
+      voters++;
+      if (isPresent && partner.vote === true && this.#coversAll(partner)) agree++;
+      if (isPresent && partner.vote === false) disagree++;
+    }
+    if (agree > 1 && 2 * agree > voters) return 'most';
+    return voters === 1 || 2 * disagree >= voters ? 'few' : 'unknown';
+  }
+
+  /** Returns whether the peer has voted on a claim that covers all current local ranges. */
+  hasVoted(partner: HandshakePeer): boolean {
+    return partner.vote !== null && this.#coversAll(partner);
+  }
+
+  #coversAll({ answered }: HandshakePeer): boolean {
+    return answered > this.#grownAt;
+  }
+
+  /**
+   * Records the result of comparing a neighbour's ring with the local ring.
+   * @param objects Whether the neighbour's ring assigns disputed addresses to a different claimant.
+   */
+  noteCopy(from: PeerName, objects: boolean): void {
+    const partner = this.#all.get(from);
+    if (partner !== undefined) partner.objects = objects;
+  }
+
+  /**
+   * Whether most neighbours disagree with the local ring, which suggests that it came from a
+   * dishonest peer.
+   */
+  get isMisled(): boolean {
+    const copies = [...this.#all.values()].map(({ objects }) => objects);
+    const objections = copies.filter((objects) => objects === true).length;
+    return objections > 1 && objections > copies.filter((objects) => objects === false).length;
+  }
+
+  /** Returns whether a legacy peer has been seen using this ring. */
+  hasLegacyPeers(ring: bigint): boolean {
+    return this.#legacyRings.has(ring);
+  }
+
+  /**
+   * Returns whether the peer's ring counts when choosing between rings. The check is needed because
+   * any host can send messages under a fake peer name, and any member can add keyless peers to the
+   * topology.
+   */
+  #countsForRingChoice(peer: PeerName): boolean {
+    const { admitsLegacyPeers, isMember } = this.#deps;
+    return this.#known.has(peer) && (admitsLegacyPeers() || isMember(peer));
+  }
+
+  /**
+   * Returns the ID of the ring to keep, or null if there is no ring or some connected peers have
+   * not reported theirs yet.
+   */
+  preferredRing(nowMs: number): bigint | null {
+    const own = this.#deps.word();
+    const others: bigint[] = [];
+    const readiness = new Map([[own.ring, own.readiness]]);
+    let isComplete = true;
+    for (const [peer, { ring, universe, sinceMs, readiness: theirs }] of this.#all) {
+      if (!this.#known.has(peer)) continue;
+      if (ring === null && nowMs - sinceMs < FIRST_MESSAGE_TIMEOUT_MS) isComplete = false;
+      if (ring === null || !this.#countsForRingChoice(peer)) continue;
+      if (universe !== null && !isSameRange(universe, own.universe)) continue;
+      others.push(ring);
+      readiness.set(ring, Math.min(theirs, readiness.get(ring) ?? theirs));
+    }
+    const best = chooseRing([own.ring, ...others], this.#legacyRings, readiness);
+    if (best === null) return null;
+    // A legacy peer's ring wins immediately, because legacy peers close the connection when they
+    // receive a different ring.
+    const isDecided = isComplete || own.ring === 0n || this.#legacyRings.has(best);
+    return isDecided ? best : null;
+  }
+
+  /**
+   * Returns whether all connected peers share one ring, or the local ring is preferred and another
+   * peer already has it. The second condition is needed because hosts with separate rings may each
+   * briefly prefer their own.
+   */
+  isRingAgreed(nowMs: number): boolean {
+    const own = this.#deps.word();
+    const partners = [...this.#all];
+    const mayHaveOther = ([peer, { ring, universe }]: [PeerName, HandshakePeer]): boolean =>
+      (ring === null ? this.#deps.isV3Peer(peer) : ring !== 0n && ring !== own.ring) &&
+      isSameRange(universe ?? own.universe, own.universe);
+    if (!partners.some(mayHaveOther)) return true;
+    const isShared = partners.some(([, { ring }]) => ring === own.ring);
+    return isShared && (this.preferredRing(nowMs) ?? own.ring) === own.ring;
+  }
+}
+
+const isSameList = (a: readonly AddressRange[], b: readonly AddressRange[]): boolean =>
+  a === b ||
+  (a.length === b.length && a.every((range, i) => isSameRange(range, b[i] as AddressRange)));

@@ -1,0 +1,60 @@
+/**
+ * Tracks unmanaged addresses: addresses that answer ARP probes although no allocator assigned them,
+ * for example because they were configured manually. They are excluded from allocation until their
+ * entry expires.
+ */
+import type { Ipv4 } from '../../core/ipv4.js';
+import type { Mac } from '../../core/mac.js';
+import type { AddressRange } from './range.js';
+
+const AVOID_MS = 10 * 60_000;
+/**
+ * Maximum number of unmanaged addresses. Further reports are ignored, so that a device that answers
+ * every ARP request cannot block allocation.
+ */
+export const MAX_UNMANAGED_ADDRESSES = 256;
+
+export interface UnmanagedAddress {
+  readonly address: Ipv4;
+  readonly mac: Mac;
+}
+
+export class UnmanagedAddresses {
+  /** BOUNDED by MAX_UNMANAGED_ADDRESSES. */
+  readonly #entries = new Map<Ipv4, { readonly mac: Mac; readonly untilMs: number }>();
+  #ranges: readonly AddressRange[] = [];
+
+  get list(): readonly UnmanagedAddress[] {
+    return [...this.#entries].map(([address, { mac }]) => ({ address, mac }));
+  }
+
+  /** The unmanaged addresses as ranges, which must not be allocated from. */
+  get ranges(): readonly AddressRange[] {
+    return this.#ranges;
+  }
+
+  /** Records an unmanaged address. Returns false if the table is full. */
+  note({ address, mac }: UnmanagedAddress, nowMs: number): boolean {
+    if (this.#entries.size >= MAX_UNMANAGED_ADDRESSES && !this.#entries.has(address)) return false;
+    this.#entries.set(address, { mac, untilMs: nowMs + AVOID_MS });
+    this.#update();
+    return true;
+  }
+
+  /** Removes an address that has been claimed or no longer answers probes. */
+  forget(address: Ipv4): void {
+    if (this.#entries.delete(address)) this.#update();
+  }
+
+  expire(nowMs: number): void {
+    const before = this.#entries.size;
+    for (const [address, { untilMs }] of this.#entries) {
+      if (nowMs >= untilMs) this.#entries.delete(address);
+    }
+    if (this.#entries.size < before) this.#update();
+  }
+
+  #update(): void {
+    this.#ranges = [...this.#entries.keys()].map((start) => ({ start, end: start + 1 }));
+  }
+}

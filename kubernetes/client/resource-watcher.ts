@@ -1,0 +1,217 @@
+/**
+ * Performs the I/O for reflectors. For each resource kind it sends one request at a time, reading
+ * lists page by page and watches as newline-delimited JSON.
+ * Source: Kubernetes API concepts.
+ */
+
+import type { IncomingMessage } from 'node:http';
+import { createInterface } from 'node:readline';
+import { z } from 'zod';
+import type { Clock } from '../../core/clock.js';
+import type { Env } from '../../core/env.js';
+import { errorText } from '../../core/errors.js';
+import { KubernetesApiError, type KubernetesClient, MAX_BODY_BYTES } from './client.js';
+import { Reflector, type ReflectorAction, type ReflectorSink, WATCH_SECONDS } from './reflector.js';
+
+const PAGE_SIZE = 500;
+const LIST_TIMEOUT_MS = 60_000;
+/** Maximum length of a failure reason in the log. */
+const MAX_REASON_CHARS = 200;
+
+const pageSchema = z.object({
+  metadata: z.object({ resourceVersion: z.string(), continue: z.string().optional() }),
+  items: z.array(z.unknown()).nullish(),
+});
+const eventSchema = z.object({ type: z.string(), object: z.unknown() });
+
+export interface WatchedResource {
+  /** The resource's URL path, such as `/api/v1/pods`. */
+  readonly path: string;
+  /** An optional field selector, such as `spec.nodeName=node-1`. */
+  readonly fieldSelector?: string;
+  /**
+   * Whether the resource type may be missing from the cluster. A 404 is then treated as an empty
+   * list.
+   */
+  readonly isOptional?: boolean;
+  readonly sink: ReflectorSink;
+}
+
+interface Loop {
+  readonly kind: Omit<WatchedResource, 'sink'>;
+  readonly reflector: Reflector;
+}
+
+export class ResourceWatcher {
+  readonly #client: KubernetesClient;
+  readonly #clock: Clock;
+  readonly #loops: readonly Loop[];
+  readonly #aborter = new AbortController();
+  #running: Promise<unknown> = Promise.resolve();
+
+  constructor(
+    client: KubernetesClient,
+    kinds: readonly WatchedResource[],
+    env: Pick<Env, 'clock' | 'random'>,
+  ) {
+    this.#client = client;
+    this.#clock = env.clock;
+    const random = (): number => env.random.float();
+    const keyOf = ({ path, fieldSelector = '' }: WatchedResource): string =>
+      `${path} ${fieldSelector}`;
+    const byKey = new Map(kinds.map((kind) => [keyOf(kind), kind]));
+    this.#loops = [...byKey].map(([key, kind]) => {
+      const sink = combineSinks(kinds.filter((one) => keyOf(one) === key).map((one) => one.sink));
+      const reflector = new Reflector({ sink, random }, env.clock.nowMs());
+      return { kind, reflector };
+    });
+  }
+
+  get synced(): boolean {
+    return this.#loops.every(({ reflector }) => reflector.synced);
+  }
+
+  start(): void {
+    this.#running = Promise.all(this.#loops.map((loop) => this.#runLoop(loop)));
+  }
+
+  async stop(): Promise<void> {
+    this.#aborter.abort();
+    await this.#running;
+  }
+
+  get #stopped(): boolean {
+    return this.#aborter.signal.aborted;
+  }
+
+  async #runLoop({ kind, reflector }: Loop): Promise<void> {
+    while (!this.#stopped) {
+      const due = reflector.nextTimeout();
+      if (due === null) throw new Error(`the reflector of ${kind.path} has no next step`);
+      const nowMs = this.#clock.nowMs();
+      if (due.atMs > nowMs) await this.#sleep(due.atMs - nowMs);
+      const action = reflector.pollAction(this.#clock.nowMs());
+      if (action === null) continue;
+      try {
+        await this.#perform(kind, action, reflector);
+      } catch (error) {
+        if (this.#stopped) return;
+        if (kind.isOptional && error instanceof KubernetesApiError && error.status === 404) {
+          reflector.handleMissingKind(this.#clock.nowMs());
+          continue;
+        }
+        reflector.handleFailure(failureReason(error), this.#clock.nowMs());
+      }
+    }
+  }
+
+  async #perform(
+    { path, fieldSelector }: Loop['kind'],
+    action: ReflectorAction,
+    reflector: Reflector,
+  ): Promise<void> {
+    const selection = fieldSelector === undefined ? {} : { fieldSelector };
+    if (action.kind === 'list') {
+      const query = new URLSearchParams({ ...selection, limit: `${PAGE_SIZE}` });
+      if (action.continueToken !== '') query.set('continue', action.continueToken);
+      const value = await this.#client.json({
+        method: 'GET',
+        path,
+        query,
+        permission: `list ${resourceName(path)}`,
+        timeoutMs: LIST_TIMEOUT_MS,
+        signal: this.#aborter.signal,
+      });
+      const page = pageSchema.parse(value);
+      const { resourceVersion, continue: continueToken = '' } = page.metadata;
+      const items = page.items ?? [];
+      reflector.handlePage({ items, resourceVersion, continueToken }, this.#clock.nowMs());
+      return;
+    }
+    const query = new URLSearchParams({
+      ...selection,
+      watch: 'true',
+      allowWatchBookmarks: 'true',
+      resourceVersion: action.resourceVersion,
+      timeoutSeconds: `${WATCH_SECONDS}`,
+    });
+    const response = await this.#client.open({
+      method: 'GET',
+      path,
+      query,
+      permission: `watch ${resourceName(path)}`,
+      timeoutMs: (WATCH_SECONDS + 30) * 1000,
+      signal: this.#aborter.signal,
+    });
+    reflector.handleWatchOpen(this.#clock.nowMs());
+    await this.#readEvents(response, reflector);
+    reflector.handleWatchEnd(this.#clock.nowMs());
+  }
+
+  async #readEvents(response: IncomingMessage, reflector: Reflector): Promise<void> {
+    let sinceLine = 0;
+    response.on('data', (chunk: Buffer) => {
+      const end = chunk.lastIndexOf(10);
+      sinceLine = end < 0 ? sinceLine + chunk.length : chunk.length - end;
+      if (sinceLine > MAX_BODY_BYTES)
+        response.destroy(new Error(`a watch event exceeds ${MAX_BODY_BYTES} bytes`));
+    });
+    const lines = createInterface({ input: response, crlfDelay: Number.POSITIVE_INFINITY });
+    // readline swallows errors from its input stream, so capture them here to detect a broken
+    // connection.
+    let failure: Error | null = null;
+    response.on('error', (error) => {
+      failure = error;
+    });
+    for await (const line of lines) {
+      if (line === '') continue;
+      const { type, object } = eventSchema.parse(JSON.parse(line));
+      if (type === 'ERROR') {
+        response.destroy();
+        throw KubernetesApiError.of(object);
+      }
+      reflector.handleEvent(type, object);
+    }
+    if (failure !== null) throw failure;
+  }
+
+  #sleep(ms: number): Promise<void> {
+    return new Promise((resolve) => {
+      const timer = setTimeout(done, ms);
+      const { signal } = this.#aborter;
+      function done(): void {
+        clearTimeout(timer);
+        signal.removeEventListener('abort', done);
+        resolve();
+      }
+      signal.addEventListener('abort', done);
+    });
+  }
+}
+
+/**
+ * Combines several sinks so that they can share one watch. Shared objects are not trimmed, because
+ * each sink needs different fields.
+ */
+function combineSinks(sinks: readonly ReflectorSink[]): ReflectorSink {
+  if (sinks.length === 1) return sinks[0] as ReflectorSink;
+  const forEachSink = (notify: (sink: ReflectorSink) => void): void => {
+    for (const sink of sinks) notify(sink);
+  };
+  return {
+    replaceAll: (objects) => forEachSink((sink) => sink.replaceAll(objects)),
+    set: (object) => forEachSink((sink) => sink.set(object)),
+    remove: (object) => forEachSink((sink) => sink.remove(object)),
+    failing: (reason) => forEachSink((sink) => sink.failing(reason)),
+  };
+}
+
+const resourceName = (path: string): string => path.split('/').at(-1) ?? '';
+
+function failureReason(error: unknown): string {
+  const code = (error as { code?: unknown } | null)?.code;
+  const text = errorText(error);
+  const isSystem = typeof code === 'string' && /^[A-Z]/.test(code) && !text.includes(code);
+  const full = isSystem ? `${code} ${text}` : text;
+  return full.slice(0, MAX_REASON_CHARS);
+}

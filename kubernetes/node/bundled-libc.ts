@@ -1,0 +1,71 @@
+/**
+ * Lets the CNI plugin run on hosts without glibc, such as Talos, Alpine and k3d nodes. The image's
+ * glibc is copied under `/opt/cni/bin`, which is executable on every host. Two embedded paths are
+ * then patched in the copies: the plugin's ELF interpreter, and the loader's library search path.
+ * The new paths must not be longer than the old ones.
+ */
+import { existsSync } from 'node:fs';
+import { mkdir, readFile } from 'node:fs/promises';
+import { basename, join } from 'node:path';
+import { LIBC_DIRECTORY } from '../../api/cni-conflist.js';
+import { replaceFile } from '../../core/io/replace-file.js';
+
+/**
+ * The directory of the bundled libraries as the host sees it. It is fixed, even if the runtime
+ * keeps its plugins elsewhere.
+ */
+const HOST_LIBRARY_DIRECTORY = join('/opt/cni/bin', LIBC_DIRECTORY);
+const LOADER = 'ld.so';
+
+/**
+ * The loader and library paths in this Debian-based image, per architecture.
+ * Source: System V ABI; Debian, "Multiarch".
+ */
+const SOURCES = [
+  { loader: '/lib64/ld-linux-x86-64.so.2', folder: '/lib/x86_64-linux-gnu/' },
+  { loader: '/lib/ld-linux-aarch64.so.1', folder: '/lib/aarch64-linux-gnu/' },
+] as const;
+const LIBRARIES = ['libc.so.6', 'libdl.so.2', 'libm.so.6', 'libpthread.so.0'];
+
+/**
+ * How much of an ELF binary to search for the interpreter path, which is near the start.
+ * Source: elf(5).
+ */
+const MAX_HEADER_BYTES = 4096;
+
+/**
+ * Installs the bundled glibc on the host and patches a binary to use it. Returns false if the
+ * binary is not linked against glibc, or if the image has no glibc.
+ * @param program The binary's contents. It is patched in place to avoid copying 100 MB.
+ * @param cniBinDirectory The host's `/opt/cni/bin`, as mounted in this container.
+ */
+export async function useBundledLibc(program: Buffer, cniBinDirectory: string): Promise<boolean> {
+  const header = program.subarray(0, MAX_HEADER_BYTES);
+  const source = SOURCES.find(({ loader }) => header.includes(`${loader}\0`));
+  if (source === undefined || !existsSync(join(source.folder, 'libc.so.6'))) return false;
+  const folder = join(cniBinDirectory, LIBC_DIRECTORY);
+  await mkdir(folder, { recursive: true, mode: 0o755 });
+  const libraries = LIBRARIES.map((name) => join(source.folder, name));
+  for (const path of [source.loader, ...libraries]) {
+    const isLoader = path === source.loader;
+    const content = await readFile(path);
+    if (isLoader) patchSearchPath(content, source.folder);
+    const target = join(folder, isLoader ? LOADER : basename(path));
+    const installed = await readFile(target).catch(() => null);
+    if (installed?.equals(content) !== true) await replaceFile(target, content, 0o755);
+  }
+  const text = join(HOST_LIBRARY_DIRECTORY, LOADER).padEnd(source.loader.length, '\0');
+  header.write(text, header.indexOf(`${source.loader}\0`), 'latin1');
+  return true;
+}
+
+/**
+ * Replaces `folder` in the loader's built-in search path with the bundled library directory.
+ * Occurrences that are prefixed with `/usr` are left unchanged.
+ */
+function patchSearchPath(loader: Buffer, folder: string): void {
+  const text = `${HOST_LIBRARY_DIRECTORY}/`.padEnd(folder.length, '/');
+  for (let at = loader.indexOf(folder); at >= 0; at = loader.indexOf(folder, at + 1)) {
+    if (loader.toString('latin1', at - 4, at) !== '/usr') loader.write(text, at, 'latin1');
+  }
+}

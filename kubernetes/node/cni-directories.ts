@@ -1,0 +1,96 @@
+/**
+ * Finds the directories in which this node's container runtime looks for CNI plugins and
+ * configuration. The manifest mounts the default directories, but containerd uses different ones on
+ * Debian and MicroK8s. Installing to the wrong place would appear to succeed, yet no pod would
+ * start.
+ * Source: the status response of containerd's `cri` plugin.
+ */
+import { statSync } from 'node:fs';
+import { fromUtf8 } from '../../core/bytes.js';
+import { errorText } from '../../core/errors.js';
+import type { Logger } from '../../core/log.js';
+import { CriClient } from '../runtime/cri-client.js';
+import { findRuntime, resolveInRoot } from '../runtime/find-runtime.js';
+
+export interface CniDirectories {
+  readonly plugins: string;
+  readonly configurations: string;
+}
+
+/**
+ * How many times to query the runtime, which may be restarting. Giving up too early could install
+ * the plugins in the wrong directory.
+ */
+const ATTEMPTS = 10;
+const RETRY_MS = 1_000;
+/** Extracts the CNI directories from the JSON that is embedded in the status response. */
+const CNI_SETTINGS = /"PluginDirs":(\[[^\]]*\]),"PluginConfDir":("[^"]*")/;
+
+/**
+ * Asks the container runtime for its CNI directories. Returns `mounted` if the runtime uses those
+ * or does not report any.
+ * @param mounted The directories that the manifest mounts.
+ * @param procPath The mount point of the host's /proc.
+ */
+export async function findCniDirectories(
+  mounted: CniDirectories,
+  procPath: string,
+  log: Logger,
+  sleep: (ms: number) => Promise<void>,
+): Promise<CniDirectories> {
+  try {
+    const runtime = findRuntime(procPath);
+    if (runtime === null) return mounted;
+    const { root, socketPath } = runtime;
+    const status = await withRetries(() => new CriClient(socketPath).status(), sleep);
+    const settings = CNI_SETTINGS.exec(fromUtf8(status));
+    if (settings === null) return mounted;
+    const plugins = JSON.parse(settings[1] ?? '') as readonly string[];
+    const directories = {
+      plugins: choose(mounted.plugins, root, plugins),
+      configurations: choose(mounted.configurations, root, [JSON.parse(settings[2] ?? '')]),
+    };
+    for (const [what, directory] of Object.entries(directories)) {
+      if (directory.startsWith(root)) {
+        const path = directory.slice(root.length);
+        log.info('the container runtime uses a non-default CNI directory', { what, path });
+      }
+    }
+    return directories;
+  } catch (error) {
+    log.info("failed to determine the container runtime's CNI directories; using the defaults", {
+      error: errorText(error),
+    });
+    return mounted;
+  }
+}
+
+/**
+ * Returns `mounted` if it is one of the runtime's directories, and otherwise the first of those
+ * directories.
+ */
+function choose(mounted: string, root: string, directories: readonly string[]): string {
+  const found = directories.map((directory) => resolveInRoot(root, directory));
+  const isMounted = found.some((directory) => fileIdentity(directory) === fileIdentity(mounted));
+  return isMounted ? mounted : (found[0] ?? mounted);
+}
+
+/** Returns a directory's device and inode numbers, which are the same for every path to it. */
+function fileIdentity(path: string): string {
+  const found = statSync(path, { throwIfNoEntry: false });
+  return found === undefined ? path : `${found.dev}:${found.ino}`;
+}
+
+async function withRetries(
+  query: () => Promise<Uint8Array>,
+  sleep: (ms: number) => Promise<void>,
+): Promise<Uint8Array> {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await query();
+    } catch (error) {
+      if (attempt === ATTEMPTS) throw error;
+      await sleep(RETRY_MS);
+    }
+  }
+}

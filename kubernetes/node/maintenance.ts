@@ -1,0 +1,154 @@
+/**
+ * Periodic checks, run every 30 s, for problems that can appear after node setup:
+ *
+ * - Other software, such as a node upgrade, may delete the CNI plugin or its configuration, or add a
+ *   configuration that takes precedence. Pods then get no network or the wrong one.
+ * - containerd stops watching the configuration directory if it is deleted and recreated. It also
+ *   loads no configuration while an invalid file sorts before ours.
+ * - A cloud controller may set NetworkUnavailable again until it has created a cloud route, which
+ *   Weave Net doesn't need. A recreated Node object also lacks the bridge address annotation.
+ *   Source: kubernetes/kubernetes, issue 118934; hcloud-cloud-controller-manager, issue 52.
+ * - After the pod network changes, the bridge keeps its old address as the gateway for older pods.
+ *   The address must be removed with the last such pod, because it routes the whole old subnet to
+ *   the overlay, and that subnet may be reused elsewhere.
+ */
+
+import type { Env } from '../../core/env.js';
+import { errorText } from '../../core/errors.js';
+import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
+import type { NodeState } from './node-list.js';
+
+export interface NodeMaintenanceDeps {
+  readonly host: {
+    /** Returns the CNI files that have been deleted since setup. */
+    missing(): Promise<readonly string[]>;
+    /** Restores the missing CNI files. */
+    restore(): Promise<void>;
+    /**
+     * Returns the reason why new pods would not use Weave Net. Returns null if they would, or if
+     * the node is not set up yet.
+     */
+    overruled(): Promise<string | null>;
+    /**
+     * Returns the name of an invalid CNI configuration that sorts before ours, or null if there is
+     * none.
+     */
+    invalidConfig(): Promise<string | null>;
+    /** Returns the stored CIDRs that this run and earlier runs assigned to the bridge. */
+    bridgeAddresses(): Promise<readonly string[]>;
+    noteBridgeAddresses(addresses: readonly string[]): Promise<void>;
+  };
+  readonly router: {
+    /** Returns the reason why the router is not ready, or null if it is. */
+    notReadyReason(): Promise<string | null>;
+    /** Returns the addresses of all local workloads in CIDR notation. */
+    workloadAddresses(): Promise<readonly string[]>;
+    hide(cidr: string): Promise<void>;
+  };
+  readonly cluster: {
+    /** Returns the state of this node's Node object, or undefined if there is none. */
+    node(): NodeState | undefined;
+    /** Clears the node's NetworkUnavailable condition and publishes its bridge address. */
+    networkAvailable(bridgeAddress: string): Promise<void>;
+  };
+  /** The CIDRs that setup has just assigned to the bridge. */
+  readonly exposed: readonly string[];
+  readonly env: Pick<Env, 'health' | 'log'>;
+}
+
+export class NodeMaintenance {
+  readonly #deps: NodeMaintenanceDeps;
+  #previouslyMissing = '';
+  #previousReason: string | null = null;
+  #wasRuntimeFailing = false;
+
+  constructor(deps: NodeMaintenanceDeps) {
+    this.#deps = deps;
+  }
+
+  /** The checks to schedule, keyed by task name. Any of them may reject. */
+  readonly checks: Readonly<Record<string, () => Promise<void>>> = {
+    'check CNI files': () => this.#checkFiles(),
+    'check the container runtime': () => this.#checkRuntime(),
+    'check the Node object': () => this.#checkObject(),
+    'remove old bridge addresses': () => this.#checkAddresses(),
+  };
+
+  async #checkFiles(): Promise<void> {
+    const { host, env } = this.#deps;
+    let problem: string | null;
+    try {
+      const missing = (await host.missing()).join(', ');
+      // Restore files only if two consecutive checks agree, so as not to interfere with a manual
+      // uninstall in progress.
+      if (missing !== '' && missing === this.#previouslyMissing) {
+        await host.restore();
+        env.log.warn('restored CNI files that other software had deleted', {
+          missing,
+        });
+      }
+      this.#previouslyMissing = missing;
+      problem = await host.overruled();
+    } catch (error) {
+      problem = `failed to restore the missing CNI files: ${errorText(error)}`;
+    }
+    env.health.set('network of new pods', problem && `new pods will not use Weave Net: ${problem}`);
+  }
+
+  async #checkRuntime(): Promise<void> {
+    const { cluster, host, env } = this.#deps;
+    const reason = cluster.node()?.runtimeError ?? null;
+    // Warn only on the second consecutive failure. The runtime may have just started, and the
+    // kubelet takes up to ten seconds to report that.
+    const isPersistent = reason !== null && this.#wasRuntimeFailing;
+    this.#wasRuntimeFailing = reason !== null;
+    if (!isPersistent) {
+      env.health.set('container runtime', null);
+      return;
+    }
+    const invalid = await host.invalidConfig();
+    const remedy =
+      invalid === null
+        ? 'restart the runtime, for example with "systemctl restart containerd"'
+        : `remove the invalid file ${invalid} from the directory that contains 10-weave.conflist`;
+    const what =
+      "pods cannot start because the container runtime has not loaded this node's network configuration";
+    env.health.set('container runtime', `${what} (${reason}); ${remedy}`);
+  }
+
+  async #checkObject(): Promise<void> {
+    const { cluster, router, exposed, env } = this.#deps;
+    const node = cluster.node();
+    if (node === undefined) return;
+    const [address = ''] = exposed[0]?.split('/') ?? [];
+    const isPublished = node.bridgeAddress === address;
+    const reason =
+      node.networkUnavailableReason ??
+      (isPublished ? null : 'the bridge address annotation is missing');
+    if (reason === null || (await router.notReadyReason()) !== null) return;
+    await cluster.networkAvailable(address);
+    if (reason === this.#previousReason) return;
+    this.#previousReason = reason;
+    const remedy =
+      'if this keeps happening, run the cloud controller with --configure-cloud-routes=false';
+    env.log.warn("restored the node's network status after it was reset", { reason, remedy });
+  }
+
+  async #checkAddresses(): Promise<void> {
+    const { host, router, exposed, env } = this.#deps;
+    const stored = await host.bridgeAddresses();
+    const former = stored.filter((one) => !exposed.includes(one));
+    const inUse = former.length === 0 ? [] : (await router.workloadAddresses()).map(networkText);
+    const left = former.filter((one) => inUse.includes(networkText(one)));
+    for (const address of former.filter((one) => !left.includes(one))) {
+      await router.hide(address);
+      env.log.info('removed an old bridge address because no pods remain in its subnet', {
+        address,
+      });
+    }
+    const now = [...exposed, ...left];
+    if (now.join() !== stored.join()) await host.noteBridgeAddresses(now);
+  }
+}
+
+const networkText = (cidr: string): string => formatCidr(networkOf(parseCidr(cidr)));

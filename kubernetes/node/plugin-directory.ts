@@ -1,0 +1,157 @@
+/**
+ * Installs binaries in the container runtime's CNI plugin directory: the Weave Net plugin, and the
+ * reference plugins that it depends on.
+ */
+import { createHash } from 'node:crypto';
+import { existsSync } from 'node:fs';
+import { mkdir, readdir, readFile, readlink, rename, rm, symlink } from 'node:fs/promises';
+import { basename, dirname, join } from 'node:path';
+import {
+  PLUGIN_FILE_PREFIX,
+  PLUGIN_NAMES,
+  REFERENCE_PLUGIN_PREFIX,
+} from '../../api/cni-conflist.js';
+import { errorText, WeaveError } from '../../core/errors.js';
+import { replaceFile } from '../../core/io/replace-file.js';
+import { cniPluginsLeftover } from '../../host/leftovers.js';
+import { useBundledLibc } from './bundled-libc.js';
+import type { HostCommands } from './host-commands.js';
+
+const DIGEST_CHARS = 16;
+/** The file name suffix of a plugin binary that has been patched to use the bundled glibc. */
+const BUNDLED_LIBC_SUFFIX = '-libc';
+
+export class CniPluginDirectory {
+  readonly folder: string;
+  readonly #cniBinDirectory: string;
+  readonly #pluginPath: string;
+  readonly #host: HostCommands;
+
+  /**
+   * Creates an installer. All paths are as seen from this container.
+   * @param folder The directory in which the runtime looks for plugins.
+   * @param cniBinDirectory The host's `/opt/cni/bin`, which is usually the same directory.
+   * @param pluginPath The plugin binary in the image. The reference plugins are in `reference/`
+   *   next to it.
+   */
+  constructor(folder: string, cniBinDirectory: string, pluginPath: string, host: HostCommands) {
+    this.folder = folder;
+    this.#cniBinDirectory = cniBinDirectory;
+    this.#pluginPath = pluginPath;
+    this.#host = host;
+  }
+
+  /**
+   * Copies the plugin binary to the host under a name that contains its digest, and points the
+   * plugin symlinks at it. Running plugin processes keep using the old file. A binary that cannot
+   * run on the host is not installed, because no pod could start.
+   * @param withReference Whether to also install any missing reference plugins.
+   * @throws {WeaveError} `plugin-not-executable`
+   */
+  async install({ withReference } = { withReference: true }): Promise<void> {
+    await mkdir(this.folder, { recursive: true, mode: 0o755 });
+    const fileName = await this.#copy(
+      `${PLUGIN_FILE_PREFIX}${await shortDigest(this.#pluginPath)}`,
+    );
+    for (const name of PLUGIN_NAMES) await this.#link(name, fileName);
+    // Delete the binaries of all other versions, including Weave Net 2.
+    for (const name of await this.#filesWith(PLUGIN_FILE_PREFIX)) {
+      if (name !== fileName) await rm(join(this.folder, name), { force: true });
+    }
+    if (withReference) await this.#installReferencePlugins();
+  }
+
+  /** Returns the Weave Net plugin names that are missing from the directory. */
+  missing(): readonly string[] {
+    return PLUGIN_NAMES.filter((name) => !existsSync(join(this.folder, name)));
+  }
+
+  /**
+   * Copies the plugin binary, and returns its file name. The name has a suffix if the binary needs
+   * the bundled glibc.
+   */
+  async #copy(name: string): Promise<string> {
+    if (existsSync(join(this.folder, name))) return name;
+    const content = await readFile(this.#pluginPath);
+    const runError = await this.#testRun(this.#pluginPath);
+    if (runError === null) {
+      await replaceFile(join(this.folder, name), content, 0o755);
+      return name;
+    }
+    // Install the libraries even if the patched binary already exists, because they may have been
+    // deleted.
+    const isAdapted = await useBundledLibc(content, this.#cniBinDirectory);
+    const path = join(this.folder, `${name}${BUNDLED_LIBC_SUFFIX}`);
+    if (isAdapted && !existsSync(path)) await replaceFile(path, content, 0o755);
+    const bundledError = isAdapted ? await this.#testRun(path) : 'not available';
+    if (bundledError === null) return basename(path);
+    await rm(path, { force: true });
+    throw new WeaveError(
+      'plugin-not-executable',
+      `the CNI plugin does not run on this node, either with the host's libraries (${runError}) or with the bundled libraries (${bundledError})`,
+    );
+  }
+
+  /**
+   * Test-runs a plugin on the host, and returns the error message if it fails. Returns null if it
+   * works, or if host commands cannot be run.
+   */
+  async #testRun(path: string): Promise<string | null> {
+    if (!this.#host.canRun) return null;
+    try {
+      await this.#host.runFile(path, { env: { CNI_COMMAND: 'VERSION' } });
+      return null;
+    } catch (error) {
+      return errorText(error);
+    }
+  }
+
+  /**
+   * Installs the reference CNI plugins that the runtime and our configuration need, because some
+   * distributions don't ship them. Plugins that the host already has are not replaced.
+   */
+  async #installReferencePlugins(): Promise<void> {
+    const source = join(dirname(this.#pluginPath), 'reference');
+    for (const name of existsSync(source) ? await readdir(source) : []) {
+      const target = await readlink(join(this.folder, name)).catch(() => null);
+      const isBundled = target?.startsWith(REFERENCE_PLUGIN_PREFIX) ?? false;
+      if (!isBundled && existsSync(join(this.folder, name))) continue;
+      const fileName = `${REFERENCE_PLUGIN_PREFIX}${name}`;
+      const [path, content] = [join(this.folder, fileName), await readFile(join(source, name))];
+      const installed = await readFile(path).catch(() => null);
+      if (installed?.equals(content) !== true) await replaceFile(path, content, 0o755);
+      await this.#link(name, fileName);
+    }
+  }
+
+  async #link(name: string, fileName: string): Promise<void> {
+    const link = join(this.folder, name);
+    if ((await readlink(link).catch(() => null)) === fileName) return;
+    await rm(`${link}.new`, { force: true });
+    await symlink(fileName, `${link}.new`);
+    await rename(`${link}.new`, link);
+  }
+
+  async #filesWith(prefix: string): Promise<readonly string[]> {
+    const names = existsSync(this.folder) ? await readdir(this.folder) : [];
+    return names.filter((name) => name.startsWith(prefix));
+  }
+
+  remove(): void {
+    for (const folder of [this.folder, this.#cniBinDirectory]) cniPluginsLeftover(folder).remove();
+  }
+}
+
+/**
+ * Returns a prefix of a file's SHA-256 digest. The digest is read from the image's `.sha256` file
+ * if that exists.
+ */
+async function shortDigest(path: string): Promise<string> {
+  const listed = await readFile(`${path}.sha256`, 'utf8').catch(() => null);
+  const digest =
+    listed ??
+    createHash('sha256')
+      .update(await readFile(path))
+      .digest('hex');
+  return digest.slice(0, DIGEST_CHARS);
+}

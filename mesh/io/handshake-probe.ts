@@ -1,0 +1,112 @@
+/**
+ * Probes a router without joining its mesh, to check that it responds and that the protocol
+ * version, password, ciphers and address ranges match. The remote router closes the probe
+ * connection without reporting an error.
+ */
+import { connect } from 'node:net';
+import { HOST_SEED_BYTES, HostKey } from '../../core/crypto/host-key.js';
+import type { NetworkPassword } from '../../core/crypto/network-password.js';
+import { ProtocolError } from '../../core/errors.js';
+import { type Ip, ipFamily, parseEndpoint } from '../../core/ip.js';
+import { UNKNOWN_PEER } from '../../core/peer-name.js';
+import type { Random } from '../../core/random.js';
+import { handshakeCredentialsFor } from '../members/doorkeeper.js';
+import { describeRangeMismatch } from '../peer/features.js';
+import { Handshake } from '../peer/handshake.js';
+import { InputBuffer } from '../peer/input-buffer.js';
+import type { HandshakeOptions } from '../peer/key-exchange.js';
+import { type Cipher, commonCipher, noCommonCipherMessage } from '../peer/negotiate-cipher.js';
+
+/** Probe timeout, which allows for three round trips and the key exchange on a busy host. */
+const LIMIT_MS = 5_000;
+
+export interface HandshakeProbeOptions extends Pick<HandshakeOptions, 'minVersion' | 'maxVersion'> {
+  /** The network password, or null if the network has none. */
+  readonly password: NetworkPassword | null;
+  /** Acceptable data plane ciphers, or null to skip the cipher check. */
+  readonly ciphers: readonly Cipher[] | null;
+  /** Source addresses, at most one per family. An empty list means any address. */
+  readonly addresses: readonly Ip[];
+  /** Additional handshake features, as a real session would send them. */
+  readonly extraFeatures: Readonly<Record<string, string>>;
+}
+
+/**
+ * The result of a probe. `refused` means that the router responded but its configuration is
+ * incompatible.
+ */
+export type HandshakeProbeResult =
+  | { readonly type: 'accepted' | 'silent' }
+  | { readonly type: 'refused'; readonly reason: string };
+
+/** Probes the router at `address` (`ip:port`). The returned promise never rejects. */
+export function probeHandshake(
+  address: string,
+  { password, minVersion, maxVersion, ciphers, addresses, extraFeatures }: HandshakeProbeOptions,
+  deps: { readonly random: Random },
+): Promise<HandshakeProbeResult> {
+  // Use a throwaway key, so that the remote router does not mistake the probe for a known host.
+  const hostKey = new HostKey(deps.random.bytes(HOST_SEED_BYTES));
+  const credentials = password === null ? null : handshakeCredentialsFor(hostKey, password);
+  const handshake = new Handshake(
+    {
+      isProbe: true,
+      outbound: true,
+      credentials,
+      minVersion,
+      maxVersion,
+      identity: { name: UNKNOWN_PEER, nickname: '', uid: 0n, shortId: null },
+      trustsRemote: false,
+      overlays: [],
+      ciphers: [],
+      extraFeatures,
+    },
+    deps,
+  );
+  const { ip, port } = parseEndpoint(address) ?? { ip: '0.0.0.0' as Ip, port: 0 };
+  const localAddress = addresses.find((own) => ipFamily(own) === ipFamily(ip));
+  const socket = connect({ host: ip, port, ...(localAddress && { localAddress }) });
+  const input = new InputBuffer();
+  const flush = (): void => {
+    for (let bytes = handshake.pollWrite(); bytes !== null; bytes = handshake.pollWrite()) {
+      socket.write(bytes);
+    }
+  };
+  return new Promise((resolve) => {
+    const end = (answer: HandshakeProbeResult): void => {
+      clearTimeout(timer);
+      handshake.dispose();
+      socket.destroySoon();
+      resolve(answer);
+    };
+    // With `--max-protocol-version 2`, both ends may wait for the other's password proof. The
+    // router has responded and has not refused us, so treat that as accepted.
+    const giveUp = (): void => end({ type: handshake.version === null ? 'silent' : 'accepted' });
+    const timer = setTimeout(giveUp, LIMIT_MS);
+    socket.once('connect', () => {
+      handshake.start();
+      flush();
+    });
+    socket.on('data', (chunk: Uint8Array) => {
+      try {
+        input.append(chunk);
+        const result = handshake.handleInput(input);
+        flush();
+        if (result === null) return;
+        const { ciphers: theirs, features } = result.introduction;
+        const isCipherless = ciphers !== null && commonCipher(ciphers, theirs) === null;
+        const reason = isCipherless
+          ? noCommonCipherMessage(ciphers, theirs)
+          : describeRangeMismatch(extraFeatures, features);
+        end(reason === null ? { type: 'accepted' } : { type: 'refused', reason });
+      } catch (error) {
+        flush();
+        // A different service may be listening on this port.
+        const isRefusal = error instanceof ProtocolError && error.code !== 'not-weave';
+        end(isRefusal ? { type: 'refused', reason: error.message } : { type: 'silent' });
+      }
+    });
+    socket.once('error', () => end({ type: 'silent' }));
+    socket.once('close', () => end({ type: 'silent' }));
+  });
+}

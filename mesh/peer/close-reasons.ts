@@ -1,0 +1,99 @@
+/**
+ * The reasons for closing a session, with the messages that users search for. The protocol does not
+ * transmit a reason, so some messages suggest the likely cause.
+ * Source of the Weave Net 2 messages: docs/reference/http-api.md 7, docs/reference/wire-protocol.md
+ * 3.
+ */
+import { errorCode, errorText } from '../../core/errors.js';
+
+export interface CloseReason {
+  /** A stable kebab-case code for counters and logs. */
+  readonly code: string;
+  /** A human-readable message, shown in status output. */
+  readonly text: string;
+  /** Whether this router closed the session, rather than the peer or the network. */
+  readonly byUs: boolean;
+}
+
+/**
+ * Close code for a connection to this router itself, through a local address or reflected by an
+ * attacker.
+ */
+export const CONNECTED_TO_SELF = 'connected-to-self';
+
+/** Close code for a legacy peer reached over IPv6. The dialer falls back to IPv4. */
+export const LEGACY_PEER_OVER_IPV6 = 'original-over-ipv6';
+
+/** The local and remote `ip:port` of a connection, for socket error messages. */
+export interface ConnectionEndpoints {
+  readonly localAddr: string;
+  readonly remoteAddr: string;
+}
+
+/** Creates the reason for a session that this router closes. */
+export function localCloseReason(code: string, text: string): CloseReason {
+  return { code, text, byUs: true };
+}
+
+export function closeReasonFromError(error: unknown): CloseReason {
+  return localCloseReason(errorCode(error), errorText(error));
+}
+
+/** The input that a session was waiting for when it timed out. */
+export type AwaitedInput =
+  | 'protocol header'
+  | 'handshake'
+  | 'password proof'
+  | 'admission'
+  | 'message';
+
+/**
+ * Hint for a password proof timeout, which occurs if an attacker downgrades two v3 peers to
+ * protocol 2.
+ */
+const PROOF_HINT =
+  '; unless the peer runs Weave Net 2, the handshake may have been altered in transit';
+
+export function timeoutCloseReason(ends: ConnectionEndpoints, awaited: AwaitedInput): CloseReason {
+  const hint = awaited === 'password proof' ? PROOF_HINT : '';
+  return localCloseReason(
+    `${awaited.replace(' ', '-')}-timeout`,
+    `read tcp ${ends.localAddr}->${ends.remoteAddr}: i/o timeout (waiting for ${awaited}${hint})`,
+  );
+}
+
+const SOCKET_ERROR_TEXTS: Readonly<Record<string, string>> = {
+  ECONNRESET: 'read: connection reset by peer',
+  EPIPE: 'write: broken pipe',
+  ETIMEDOUT: 'read: connection timed out',
+  EHOSTUNREACH: 'read: no route to host',
+  ENETUNREACH: 'read: network is unreachable',
+};
+
+/** The phase that a session was in when its socket closed, which suggests the likely cause. */
+export type SessionPhase = 'header' | 'introducing' | 'unanswered' | 'running';
+
+const HINTS: Readonly<Record<SessionPhase, string>> = {
+  header: ' (closed before the protocol header: is it a Weave router?)',
+  introducing: ' (closed during the handshake: does only one end have a password?)',
+  unanswered: ' (closed after the handshake: connection limit reached, or no common overlay?)',
+  running: '',
+};
+
+/**
+ * Creates the reason for a connection that the peer or the network closed.
+ * @param error The socket error, or null after a clean close.
+ */
+export function socketCloseReason(
+  ends: ConnectionEndpoints,
+  error: Error | null,
+  phase: SessionPhase,
+): CloseReason {
+  const code = error === null ? 'closed-by-peer' : `socket-${errorCode(error).toLowerCase()}`;
+  const cause = error === null ? 'EOF' : (SOCKET_ERROR_TEXTS[errorCode(error)] ?? error.message);
+  return {
+    code: phase === 'header' || phase === 'introducing' ? 'closed-during-handshake' : code,
+    text: `read tcp ${ends.localAddr}->${ends.remoteAddr}: ${cause}${HINTS[phase]}`,
+    byUs: false,
+  };
+}

@@ -1,0 +1,112 @@
+/**
+ * The peers that the user has configured, which Weave Net 2 calls direct peers. A name may resolve
+ * to several addresses, usually one per family. Together they form one dial target, which is keyed
+ * by the first address.
+ */
+import { formatEndpoint, type Ip, parseEndpoint, toIp } from '../../core/ip.js';
+import { BASE_PORT } from '../../core/ports.js';
+
+/** A configured peer whose host name has been resolved. */
+export interface ResolvedTarget {
+  /** The target as the user entered it. */
+  readonly text: string;
+  /** The resolved addresses in dialling order. Never empty. */
+  readonly ips: readonly Ip[];
+  /** The port to dial, or null to use this router's own port. */
+  readonly port: number | null;
+}
+
+export interface ConfiguredPeer extends ResolvedTarget {
+  /** The dial target key, which is the first address as `ip:port`. */
+  readonly target: string;
+}
+
+interface Index {
+  readonly peers: readonly ConfiguredPeer[];
+  /** All addresses of each target, keyed by target. */
+  readonly addresses: ReadonlyMap<string, readonly string[]>;
+  /** The target that each address belongs to. */
+  readonly targets: ReadonlyMap<string, string>;
+}
+
+export class ConfiguredPeers {
+  readonly #ownPort: number;
+  /** Configured peers by their text. BOUNDED by the user's configuration. */
+  readonly #items = new Map<string, ResolvedTarget>();
+  /** The cached index, or null if it must be rebuilt. */
+  #index: Index | null = null;
+
+  constructor(ownPort: number) {
+    this.#ownPort = ownPort;
+  }
+
+  set(item: ResolvedTarget): void {
+    this.#items.set(item.text, item);
+    this.#index = null;
+  }
+
+  /**
+   * Finds configured peers by the text that the user entered, or by an address shown in the status.
+   */
+  find(text: string): readonly ResolvedTarget[] {
+    const exact = this.#items.get(text);
+    if (exact !== undefined) return [exact];
+    const { ip, port } = parseEndpoint(text) ?? { ip: toIp(text), port: BASE_PORT };
+    return this.all().filter(
+      (peer) => ip !== null && peer.ips.includes(ip) && (peer.port ?? this.#ownPort) === port,
+    );
+  }
+
+  delete(text: string): void {
+    if (this.#items.delete(text)) this.#index = null;
+  }
+
+  clear(): void {
+    this.#items.clear();
+    this.#index = null;
+  }
+
+  /** The configured peers as entered, in their original order. */
+  get texts(): string[] {
+    return [...this.#items.keys()];
+  }
+
+  all(): readonly ConfiguredPeer[] {
+    return this.#indexed().peers;
+  }
+
+  targets(): ReadonlyMap<string, readonly string[]> {
+    return this.#indexed().addresses;
+  }
+
+  /** Returns the dial target key for an address, which is usually the address itself. */
+  targetOf(address: string): string {
+    return this.#indexed().targets.get(address) ?? address;
+  }
+
+  #indexed(): Index {
+    this.#index ??= this.#makeIndex();
+    return this.#index;
+  }
+
+  #makeIndex(): Index {
+    const targets = new Map<string, string>();
+    const all = new Map<string, string[]>();
+    const peers = [...this.#items.values()].map((item): ConfiguredPeer => {
+      const port = item.port ?? this.#ownPort;
+      const addresses = item.ips.map((ip) => formatEndpoint({ ip, port }));
+      // Two names may resolve to the same host.
+      const known = addresses.find((address) => targets.has(address));
+      const target = targets.get(known ?? '') ?? addresses[0] ?? '';
+      const others = all.get(target) ?? [];
+      for (const address of addresses) {
+        if (targets.has(address)) continue;
+        targets.set(address, target);
+        others.push(address);
+      }
+      all.set(target, others);
+      return { ...item, target };
+    });
+    return { peers, addresses: all, targets };
+  }
+}

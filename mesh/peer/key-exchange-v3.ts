@@ -1,0 +1,222 @@
+/**
+ * The protocol 3 key exchange. Both ends prove knowledge of the network's pre-shared key (PSK) and
+ * authenticate with their host keys.
+ *
+ *   initiator                                 responder
+ *   greeting 32               ──────><──────  greeting 32
+ *   hello                     ──────>
+ *                             <──────         introduction
+ *   introduction              ──────>
+ *
+ * The last three messages form a Noise handshake (core/crypto/noise.ts), each with a u16be length
+ * prefix. The Noise PSK is derived from the network's PSK. The prologue covers everything sent
+ * earlier, so tampering with the version headers makes the handshake fail.
+ *
+ * A PSK derived from a user-chosen password would be open to offline guessing. In that case the
+ * greetings are CPace shares, and the Noise PSK is derived from the CPace result. Otherwise the
+ * greetings are random.
+ *
+ * The hello says whether the initiator wants a session or is only probing. An introduction is:
+ * signing key 32 ‖ feature map. An initiator with the wrong PSK receives a zero length instead of
+ * an introduction.
+ *
+ * Source: docs/protocol.md 4.4.
+ */
+import { ByteReader, ByteWriter, concatBytes, utf8 } from '../../core/bytes.js';
+import { Cpace, cpaceGenerator, deriveKey } from '../../core/crypto/cpace.js';
+import { SIGNING_KEY_BYTES } from '../../core/crypto/host-key.js';
+import { isGuessablePsk } from '../../core/crypto/network-password.js';
+import { HELLO_BYTES, KeyPurpose, NoiseHandshake, XX_PATTERN } from '../../core/crypto/noise.js';
+import { DecodeError, ProtocolError } from '../../core/errors.js';
+import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
+import type { HandshakeCredentials } from '../members/doorkeeper.js';
+import { decodeFeatures, encodeFeatures, parseFeatures } from './features.js';
+import { FrameCodec, wrongPasswordError } from './framing.js';
+import type { InputBuffer } from './input-buffer.js';
+import {
+  type HandshakeOptions,
+  type HandshakeResult,
+  type KeyExchange,
+  type KeyExchangeDeps,
+  localFeatures,
+} from './key-exchange.js';
+
+const CHANNEL = utf8('weave-net 3');
+const NOTHING = new Uint8Array(0);
+const GREETING_BYTES = 32;
+const LENGTH_BYTES = 2;
+const WRONG_PSK_REPLY = new Uint8Array(LENGTH_BYTES);
+const REQUEST_TYPE = { session: 0, trial: 1 } as const;
+
+/** Cached CPace generators for password-derived PSKs. */
+const generators = new WeakMap<HandshakeCredentials, Uint8Array>();
+
+/**
+ * Computes and caches the CPace generator. Call this before the first peer connects, to avoid a
+ * timing side channel. Returns null if the PSK is random and CPace is not needed.
+ */
+export function prepareHandshakes(credentials: HandshakeCredentials): Uint8Array | null {
+  if (!isGuessablePsk(credentials.door)) return null;
+  let generator = generators.get(credentials);
+  if (generator === undefined) {
+    generator = cpaceGenerator(credentials.door, CHANNEL);
+    generators.set(credentials, generator);
+  }
+  return generator;
+}
+
+type V3ExchangeOptions = HandshakeOptions & {
+  readonly credentials: HandshakeCredentials;
+  readonly connectionId: bigint;
+};
+
+export class V3KeyExchange implements KeyExchange {
+  readonly awaitsProof = false;
+  readonly #options: V3ExchangeOptions;
+  readonly #deps: KeyExchangeDeps;
+  readonly #headers: { readonly own: Uint8Array; readonly theirs: Uint8Array };
+  readonly #greeting: Uint8Array;
+  /** The CPace state, or null if the PSK is random. */
+  readonly #cpace: Cpace | null;
+  /** The Noise handshake, or null until the peer's greeting has arrived. */
+  #noise: NoiseHandshake | null = null;
+  #awaitsHello: boolean;
+
+  /**
+   * Creates the exchange.
+   * @param headers The protocol headers that each end sent, which become part of the Noise
+   *   prologue.
+   */
+  constructor(
+    options: V3ExchangeOptions,
+    headers: { readonly own: Uint8Array; readonly theirs: Uint8Array },
+    deps: KeyExchangeDeps,
+  ) {
+    const { credentials, outbound: initiator } = options;
+    this.#options = options;
+    this.#headers = headers;
+    this.#deps = deps;
+    this.#awaitsHello = !initiator;
+    const generator = prepareHandshakes(credentials);
+    const scalar = deps.random.bytes(GREETING_BYTES);
+    this.#cpace = generator && new Cpace({ generator, initiator, scalar, data: NOTHING });
+    this.#greeting = this.#cpace?.share ?? scalar;
+  }
+
+  start(): void {
+    this.#deps.write(this.#greeting);
+  }
+
+  handleInput(input: InputBuffer): HandshakeResult | null {
+    if (this.#noise === null) {
+      if (input.length < GREETING_BYTES) return null;
+      this.#noise = this.#begin(input.take(GREETING_BYTES));
+    }
+    if (this.#awaitsHello) {
+      const hello = this.#takeMessage(input, HELLO_BYTES + 1);
+      if (hello === null) return null;
+      this.#awaitsHello = false;
+      this.#respond(this.#noise, hello);
+    }
+    const introduction = this.#takeMessage(input);
+    return introduction && this.#finish(this.#noise, introduction);
+  }
+
+  dispose(): void {
+    this.#cpace?.dispose();
+    this.#noise?.dispose();
+  }
+
+  #begin(greeting: Uint8Array): NoiseHandshake {
+    const { outbound, credentials, isProbe = false } = this.#options;
+    const { own, theirs } = this.#headers;
+    const sent = [own, this.#greeting, theirs, greeting];
+    const secret = this.#cpace?.finish(greeting, NOTHING) ?? credentials.door;
+    const noise = new NoiseHandshake(XX_PATTERN, {
+      initiator: outbound,
+      // Both ends put the initiator's bytes first.
+      prologue: concatBytes(...(outbound ? sent : [...sent.slice(2), ...sent.slice(0, 2)])),
+      localStatic: credentials.hostKey.agreement,
+      psks: [deriveKey(secret, KeyPurpose.door)],
+      random: this.#deps.random,
+    });
+    if (outbound)
+      this.#write(noise, Uint8Array.of(isProbe ? REQUEST_TYPE.trial : REQUEST_TYPE.session));
+    return noise;
+  }
+
+  /**
+   * Replies to the initiator's hello.
+   * @throws {ProtocolError} With code `wrong-password`, or `trial` if the connection was only a
+   *   probe.
+   */
+  #respond(noise: NoiseHandshake, hello: Uint8Array): void {
+    const requestType = openHello(noise, hello);
+    if (requestType === null) {
+      this.#deps.write(WRONG_PSK_REPLY);
+      throw wrongPasswordError();
+    }
+    this.#write(noise, this.#encodeIntroduction());
+    if (requestType === REQUEST_TYPE.trial) {
+      const text = 'probe connection: the client only checked whether it would be accepted';
+      throw new ProtocolError('trial', text);
+    }
+  }
+
+  #finish(noise: NoiseHandshake, introduction: Uint8Array): HandshakeResult {
+    if (introduction.length === 0) throw wrongPasswordError();
+    const reader = new ByteReader(noise.read(introduction));
+    const hostKey = concatBytes(reader.bytes(SIGNING_KEY_BYTES), noise.remoteStaticKey);
+    const features = decodeFeatures(reader.rest());
+    const { connectionId, ...parsed } = parseFeatures(features);
+    if (!noise.isComplete) this.#write(noise, this.#encodeIntroduction());
+    return {
+      introduction: {
+        ...parsed,
+        features,
+        version: 3,
+        sessionKey: noise.export(KeyPurpose.data),
+        hostKey,
+        binding: noise.hash,
+        connectionUid: this.#options.connectionId ^ connectionId,
+      },
+      codec: new FrameCodec(noise.split(), MAX_CONTROL_FRAME_BYTES, true),
+    };
+  }
+
+  #encodeIntroduction(): Uint8Array {
+    const features = encodeFeatures(localFeatures(this.#options, this.#options.connectionId));
+    const { publicKey } = this.#options.credentials.hostKey;
+    return concatBytes(publicKey.subarray(0, SIGNING_KEY_BYTES), features);
+  }
+
+  #write(noise: NoiseHandshake, payload: Uint8Array): void {
+    const message = noise.write(payload);
+    this.#deps.write(new ByteWriter().u16be(message.length).bytes(message).finish());
+  }
+
+  /**
+   * Consumes one length-prefixed message, or returns null if more input is needed.
+   * @param expectedBytes The required message length, or null to accept any length.
+   * @throws {ProtocolError} With code `wrong-password` if the length is wrong.
+   */
+  #takeMessage(input: InputBuffer, expectedBytes: number | null = null): Uint8Array | null {
+    const [high, low] = input.peek(LENGTH_BYTES);
+    if (high === undefined || low === undefined) return null;
+    const length = high * 256 + low;
+    // Reject a wrong length immediately, instead of buffering data from an unauthenticated client.
+    if (expectedBytes !== null && length !== expectedBytes) throw wrongPasswordError();
+    if (input.length < LENGTH_BYTES + length) return null;
+    return input.take(LENGTH_BYTES + length).slice(LENGTH_BYTES);
+  }
+}
+
+/** Decrypts the hello and returns the request type, or null if the initiator has the wrong PSK. */
+function openHello(noise: NoiseHandshake, hello: Uint8Array): number | null {
+  try {
+    return noise.read(hello)[0] ?? null;
+  } catch (error) {
+    if (error instanceof DecodeError) return null;
+    throw error;
+  }
+}

@@ -1,0 +1,177 @@
+/**
+ * Tracks which peers are absent, and whether their absence is expected. Each host publishes a
+ * record saying that it is running, was stopped or has left permanently. A second record lists the
+ * absent hosts that its operator has forgotten or removed, which peers stop dialling until they
+ * return.
+ *
+ *   host record     uid u64 ‖ state u8 (0 running, 1 stopped, 2 left)
+ *   absent hosts    per host: peer u48 ‖ 0 forgotten, 1 removed ‖ version u48 of its host record
+ */
+import { ByteReader, ByteWriter } from '../../core/bytes.js';
+import type { PeerName } from '../../core/peer-name.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from './record.js';
+
+/**
+ * The presence of a peer:
+ *
+ *   here      The peer is in the topology.
+ *   stopped   Its router shut down cleanly and will probably start again.
+ *   left      It ran `weave reset`, or any host ran `weave forget`. Neighbours forget it.
+ *   removed   A host ran `weave rmpeer`. It is also dropped from lists of configured peers.
+ *   missing   It disappeared without notice, or stopped over an hour ago. This is an error.
+ */
+export type PeerState = 'here' | 'stopped' | 'left' | 'removed' | 'missing';
+
+const STATES = ['here', 'stopped', 'left'] as const;
+export type AnnouncedHostState = (typeof STATES)[number];
+const DISMISSALS = ['left', 'removed'] as const;
+export type PeerDepartureKind = (typeof DISMISSALS)[number];
+
+/** How long a cleanly stopped router may stay away before it is reported as missing. */
+const GRACE_MS = 3600_000;
+/** Maximum number of forgotten or removed hosts in one record. The most recent are kept. */
+const MAX_DISMISSED = 256;
+
+interface HostStateRecord {
+  readonly uid: bigint;
+  readonly state: AnnouncedHostState;
+  readonly version: number;
+  /** When this record was received. */
+  readonly heardMs: number;
+}
+
+interface Dismissed {
+  readonly what: PeerDepartureKind;
+  /**
+   * The version of the host's record when it was dismissed, or 0 if it had no record. A different
+   * version means that the host has returned.
+   */
+  readonly version: number;
+}
+
+export interface PeerStateTrackerDeps {
+  readonly self: PeerName;
+  readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
+  /** Returns the host's UID in the topology, or 0 if the host is absent. */
+  readonly uidOf: (host: PeerName) => bigint;
+  readonly nowMs: () => number;
+  /** Called when a host record or a list of absent hosts changes. */
+  readonly onChange: () => void;
+}
+
+export class PeerStateTracker {
+  readonly #deps: PeerStateTrackerDeps;
+  /** The latest host record of each peer. BOUNDED by the number of origins in the record store. */
+  readonly #hosts = new Map<PeerName, HostStateRecord>();
+  /** Dismissed hosts, keyed by the origin that dismissed them. BOUNDED like #hosts. */
+  readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, Dismissed>>();
+
+  constructor(deps: PeerStateTrackerDeps) {
+    const { records: book, nowMs, onChange: onNews } = deps;
+    this.#deps = deps;
+    const keep = <T>(map: Map<PeerName, T>, author: PeerName, page: T | undefined): void => {
+      if (page === undefined) map.delete(author);
+      else map.set(author, page);
+      onNews();
+    };
+    book.subscribe(HOST_RECORD_TYPE.host, {
+      decode: (content, { version }): HostStateRecord => {
+        const reader = new ByteReader(content);
+        const uid = reader.u64be();
+        return { uid, state: STATES[reader.u8()] ?? 'here', version, heardMs: nowMs() };
+      },
+      onRecords: (host, [page]) => keep(this.#hosts, host, page),
+    });
+    book.subscribe(HOST_RECORD_TYPE.absent, {
+      decode: readDismissed,
+      onRecords: (author, [page]) => keep(this.#dismissed, author, page),
+    });
+  }
+
+  stateOf(host: PeerName): PeerState {
+    const { uid, state, heardMs } = this.#hosts.get(host) ?? UNKNOWN;
+    const present = this.#deps.uidOf(host);
+    // A stopped router stays in the topology for a few seconds, so check its announced state too.
+    if (present !== 0n && (state === 'here' || uid !== present)) return 'here';
+    for (const what of ['removed', 'left'] as const) {
+      if (state === what || this.#isDismissed(host, what)) return what;
+    }
+    const isLate = this.#deps.nowMs() - heardMs >= GRACE_MS;
+    return state === 'stopped' && !isLate ? 'stopped' : 'missing';
+  }
+
+  /** Returns the time since the host's last state announcement was received. */
+  silentMs(host: PeerName): number {
+    const { heardMs } = this.#hosts.get(host) ?? UNKNOWN;
+    return this.#deps.nowMs() - heardMs;
+  }
+
+  /** Returns true if the host has announced that it left, or the local operator has removed it. */
+  hasLeftPermanently(host: PeerName): boolean {
+    const { self } = this.#deps;
+    const hasLeft = this.#hosts.get(host)?.state === 'left';
+    return this.stateOf(host) !== 'here' && (hasLeft || this.#isDismissedBy(self, host, 'removed'));
+  }
+
+  /** Publishes the state of the local host. */
+  publishState(state: AnnouncedHostState): void {
+    const { self, records: book, uidOf } = this.#deps;
+    const content = new ByteWriter().u64be(uidOf(self)).u8(STATES.indexOf(state));
+    book.publish(HOST_RECORD_TYPE.host, 0, content.finish());
+  }
+
+  /** Records that the local operator has forgotten or removed an absent host. */
+  dismiss(host: PeerName, what: PeerDepartureKind): void {
+    const version = this.#hosts.get(host)?.version ?? 0;
+    const others = [...this.#own].filter(([name]) => name !== host);
+    this.#write([...others, [host, { what, version }]]);
+  }
+
+  /**
+   * Clears the dismissal of hosts that are back in the topology. This is needed for legacy peers,
+   * which publish no records.
+   */
+  noteReturns(): void {
+    const absent = [...this.#own].filter(([host]) => this.#deps.uidOf(host) === 0n);
+    if (absent.length < this.#own.size) this.#write(absent);
+  }
+
+  get #own(): ReadonlyMap<PeerName, Dismissed> {
+    return this.#dismissed.get(this.#deps.self) ?? new Map();
+  }
+
+  #write(list: readonly (readonly [PeerName, Dismissed])[]): void {
+    const latest = list.slice(-MAX_DISMISSED);
+    this.#dismissed.set(this.#deps.self, new Map(latest));
+    const writer = new ByteWriter();
+    for (const [host, { what, version }] of latest) {
+      writer.u48be(host).u8(DISMISSALS.indexOf(what)).u48be(version);
+    }
+    this.#deps.records.publish(HOST_RECORD_TYPE.absent, 0, writer.finish());
+  }
+
+  #isDismissed(host: PeerName, what: PeerDepartureKind): boolean {
+    for (const author of this.#dismissed.keys())
+      if (this.#isDismissedBy(author, host, what)) return true;
+    return false;
+  }
+
+  #isDismissedBy(author: PeerName, host: PeerName, what: PeerDepartureKind): boolean {
+    const said = this.#dismissed.get(author)?.get(host);
+    return said?.what === what && said.version === (this.#hosts.get(host)?.version ?? 0);
+  }
+}
+
+const UNKNOWN = { uid: 0n, state: 'here', heardMs: 0 } as const;
+
+function readDismissed(content: Uint8Array): ReadonlyMap<PeerName, Dismissed> {
+  const reader = new ByteReader(content);
+  const all = new Map<PeerName, Dismissed>();
+  while (reader.remaining > 0 && all.size < MAX_DISMISSED) {
+    const host = reader.u48be() as PeerName;
+    const what = DISMISSALS[reader.u8()];
+    const version = reader.u48be();
+    if (what !== undefined) all.set(host, { what, version });
+  }
+  return all;
+}

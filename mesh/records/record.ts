@@ -1,0 +1,148 @@
+/**
+ * The record format. A record is data of one type that a host publishes about itself, signed with
+ * its host key. Records are concatenated in messages on the `book` gossip channel:
+ *
+ *   origin u48 ‖ type u8 ‖ number u16 ‖ version u48 ‖ n u8 ‖ signature n ‖ n u16 ‖ content n
+ *
+ * The signature covers the label "weave-net 3 page" and the record without its signature. In a
+ * network without a password, hosts have no keys and the signature is empty.
+ */
+import { ByteReader, ByteWriter } from '../../core/bytes.js';
+import { digest64 } from '../../core/crypto/digest.js';
+import type { HostKey, isSignedBy } from '../../core/crypto/host-key.js';
+import { DecodeError } from '../../core/errors.js';
+import type { PeerName } from '../../core/peer-name.js';
+
+/**
+ * The first persistent record type. Records of lower types expire a few seconds after their origin
+ * leaves the topology. Persistent records stay while the origin is a member. This split tells a
+ * router how long to keep record types that it does not recognise.
+ */
+export const FIRST_PERSISTENT_RECORD_TYPE = 128;
+export const HOST_RECORD_TYPE = {
+  names: 1,
+  groups: 2,
+  facts: 4,
+  roundTrips: 5,
+  rules: 16,
+  ruleFault: 17,
+  routes: 18,
+  host: 128,
+  absent: 129,
+  versionLimit: 140,
+} as const;
+
+export interface SignedRecord {
+  readonly origin: PeerName;
+  readonly recordType: number;
+  readonly number: number;
+  /** The record's version. The highest version wins. */
+  readonly version: number;
+  /** The origin's signature, or null if the network has no password and therefore no host keys. */
+  readonly signature: Uint8Array | null;
+  /** The payload. Empty content means that the origin has withdrawn the record. */
+  readonly content: Uint8Array;
+}
+
+/** A component that consumes the records of one type. */
+export interface RecordSubscriber<T> {
+  /**
+   * Decodes a record's content.
+   * @throws {DecodeError} If the content is malformed. The record is then treated as empty.
+   */
+  readonly decode: (content: Uint8Array, page: SignedRecord) => T;
+  /**
+   * Called when an origin's records change or expire. Receives the origin's non-empty records,
+   * oldest first.
+   */
+  readonly onRecords: (author: PeerName, pages: readonly T[]) => void;
+}
+
+/** The interface through which components publish and subscribe to records. */
+export interface RecordPubSub {
+  /** Registers the subscriber for a record type. Must be called before any records arrive. */
+  subscribe<T>(subject: number, reader: RecordSubscriber<T>): void;
+  /** Replaces a local record and broadcasts it. Empty content withdraws the record. */
+  publish(subject: number, number: number, content: Uint8Array): void;
+  /**
+   * Whether the host publishes its own records. If so, other peers' claims about it must be
+   * ignored.
+   */
+  isOrigin(host: PeerName): boolean;
+}
+
+export type UnsignedRecord = Omit<SignedRecord, 'signature'>;
+
+export const MAX_RECORD_VERSION = 2 ** 48 - 1;
+export const MAX_RECORD_CONTENT_BYTES = 32 * 1024;
+/** Maximum number of records per message. Verifying this many signatures takes about 2 ms. */
+export const MAX_RECORDS_PER_MESSAGE = 8;
+const LABEL = 'weave-net 3 page';
+
+export function* encodeSignedRecords(pages: readonly SignedRecord[]): Generator<Uint8Array> {
+  for (let at = 0; at < pages.length; at += MAX_RECORDS_PER_MESSAGE) {
+    const writer = new ByteWriter();
+    for (const page of pages.slice(at, at + MAX_RECORDS_PER_MESSAGE)) writePage(writer, page);
+    yield writer.finish();
+  }
+}
+
+/**
+ * Decodes the records in a gossip message.
+ * @throws {DecodeError} With code `truncated` or `pages-invalid`.
+ */
+export function decodeSignedRecords(payload: Uint8Array): SignedRecord[] {
+  // Copy the payload, because the decoded records outlive the receive buffer.
+  const reader = new ByteReader(new Uint8Array(payload));
+  const pages: SignedRecord[] = [];
+  while (reader.remaining > 0) {
+    const author = reader.u48be() as PeerName;
+    const [subject, number, version] = [reader.u8(), reader.u16be(), reader.u48be()];
+    const signature = reader.bytes(reader.u8());
+    const content = reader.bytes(reader.u16be());
+    pages.push({
+      origin: author,
+      recordType: subject,
+      number,
+      version,
+      content,
+      signature: signature.length === 0 ? null : signature,
+    });
+    if (pages.length > MAX_RECORDS_PER_MESSAGE || content.length > MAX_RECORD_CONTENT_BYTES) {
+      throw new DecodeError(
+        'pages-invalid',
+        'gossip message has too many records, or a record is too large',
+      );
+    }
+  }
+  return pages;
+}
+
+export const signRecord = (key: HostKey, page: UnsignedRecord): Uint8Array =>
+  key.sign(LABEL, unsigned(page));
+
+/**
+ * Verifies a record's signature. This takes about 0.2 ms, so callers must rate-limit it per
+ * neighbour.
+ */
+export const isRecordSignedBy = (
+  publicKey: Uint8Array,
+  page: SignedRecord,
+  isSigned: typeof isSignedBy,
+): boolean => page.signature !== null && isSigned(publicKey, page.signature, LABEL, unsigned(page));
+
+/** Returns the digest that neighbours use to compare their copies of a record. */
+export const recordDigest = (page: UnsignedRecord): bigint => digest64(unsigned(page));
+
+function unsigned(page: UnsignedRecord): Uint8Array {
+  const writer = new ByteWriter();
+  writePage(writer, { ...page, signature: null });
+  return writer.finish();
+}
+
+function writePage(writer: ByteWriter, page: SignedRecord): void {
+  const { origin: author, recordType: subject, number, version, signature, content } = page;
+  writer.u48be(author).u8(subject).u16be(number).u48be(version);
+  writer.u8(signature?.length ?? 0).bytes(signature ?? new Uint8Array(0));
+  writer.u16be(content.length).bytes(content);
+}

@@ -1,0 +1,145 @@
+/**
+ * Tracks the multicast groups that each host needs, which the host publishes in the record store. A
+ * host receives every group until it has published a record since its last start, so a missing
+ * record only causes extra traffic.
+ *
+ *   peer UID u64 ‖ 0 ‖ IPv4 count u16 ‖ IPv4 groups, 4 bytes each ‖ IPv6 groups, 16 bytes each
+ *   peer UID u64 ‖ 1 ‖ reason for needing every group, UTF-8
+ */
+import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../core/bytes.js';
+import { DecodeError } from '../core/errors.js';
+import {
+  groupBytes,
+  groupFamily,
+  type IpFamily,
+  type MulticastGroup,
+  readGroup,
+} from '../core/multicast-group.js';
+import type { PeerName } from '../core/peer-name.js';
+import { escapeUnprintable, truncateText } from '../core/text.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
+import { MAX_GROUPS } from './local-listeners.js';
+
+/** The set of groups that a host needs, or a string that explains why it needs every group. */
+export type GroupSubscription = ReadonlySet<MulticastGroup> | string;
+
+/**
+ * Maximum number of (host, group) pairs. A host that would exceed the limit receives every group.
+ */
+const MAX_PAIRS = 65_536;
+const MAX_REASON_CHARS = 100;
+
+export interface GroupSubscriptionsDeps {
+  readonly records: Pick<RecordPubSub, 'subscribe' | 'publish'>;
+  /** Returns the UID of a host's current process, or null if the host is not in the topology. */
+  readonly uidOf: (host: PeerName) => bigint | null;
+}
+
+interface GroupRecord {
+  readonly uid: bigint;
+  readonly needs: GroupSubscription;
+}
+
+export class GroupSubscriptions {
+  /**
+   * Called when a remote host's groups change. `needs` is null if the host has no current record,
+   * and so receives every group.
+   */
+  onNeeds: (host: PeerName, needs: GroupSubscription | null) => void = () => {};
+  readonly #deps: GroupSubscriptionsDeps;
+  /** The latest record from each host. BOUNDED by the number of origins in the record store. */
+  readonly #records = new Map<PeerName, GroupRecord>();
+  /** The groups in effect for each host, excluding records from before the host's last restart. */
+  readonly #known = new Map<PeerName, GroupSubscription>();
+  #pairs = 0;
+
+  constructor(deps: GroupSubscriptionsDeps) {
+    this.#deps = deps;
+    deps.records.subscribe(HOST_RECORD_TYPE.groups, {
+      decode: decodeGroupRecord,
+      onRecords: (host, [record]) => {
+        if (record === undefined) this.#records.delete(host);
+        else this.#records.set(host, record);
+        this.#review(host);
+      },
+    });
+  }
+
+  /**
+   * Returns the groups that a host needs, or null if it has no current record and receives every
+   * group.
+   */
+  of(host: PeerName): GroupSubscription | null {
+    return this.#known.get(host) ?? null;
+  }
+
+  /** Publishes the groups that this host needs. */
+  write(self: PeerName, needs: GroupSubscription): void {
+    this.#known.set(self, needs);
+    const uid = this.#deps.uidOf(self) ?? 0n;
+    this.#deps.records.publish(HOST_RECORD_TYPE.groups, 0, encodeGroupRecord({ uid, needs }));
+  }
+
+  /** Revalidates all records after hosts have left or restarted. */
+  handlePeersChanged(): void {
+    for (const host of this.#records.keys()) this.#review(host);
+  }
+
+  #review(host: PeerName): void {
+    const record = this.#records.get(host);
+    const isCurrent = record !== undefined && this.#deps.uidOf(host) === record.uid;
+    const before = this.of(host);
+    if (before === (isCurrent ? record.needs : null)) return;
+    this.#pairs -= countOf(before);
+    this.#known.delete(host);
+    if (isCurrent) {
+      const isTooMuch = this.#pairs + countOf(record.needs) > MAX_PAIRS;
+      const needs = isTooMuch ? 'the network has too many multicast groups' : record.needs;
+      this.#pairs += countOf(needs);
+      this.#known.set(host, needs);
+    }
+    this.onNeeds(host, this.of(host));
+  }
+}
+
+const countOf = (needs: GroupSubscription | null): number =>
+  needs === null || typeof needs === 'string' ? 0 : needs.size;
+
+export function encodeGroupRecord({ uid, needs }: GroupRecord): Uint8Array {
+  const writer = new ByteWriter().u64be(uid);
+  if (typeof needs === 'string') return writer.u8(1).bytes(utf8(needs)).finish();
+  const groups = [...needs].sort();
+  const ofFamily = (family: IpFamily): MulticastGroup[] =>
+    groups.filter((one) => groupFamily(one) === family);
+  writer.u8(0).u16be(ofFamily(4).length);
+  for (const group of [...ofFamily(4), ...ofFamily(6)]) writer.bytes(groupBytes(group));
+  return writer.finish();
+}
+
+/**
+ * Decodes a host's group record.
+ * @throws {DecodeError} `truncated` or `multicast-invalid`.
+ */
+export function decodeGroupRecord(content: Uint8Array): GroupRecord {
+  const reader = new ByteReader(content);
+  const uid = reader.u64be();
+  if (reader.u8() !== 0) {
+    return {
+      uid,
+      needs: escapeUnprintable(truncateText(fromUtf8(reader.rest()), MAX_REASON_CHARS)),
+    };
+  }
+  const groups = new Set<MulticastGroup>();
+  const read = (family: IpFamily): void => {
+    groups.add(readGroup(reader.bytes(family === 4 ? 4 : 16), 0, family));
+    if (groups.size > MAX_GROUPS) {
+      throw new DecodeError(
+        'multicast-invalid',
+        `the record lists more than ${MAX_GROUPS} multicast groups`,
+      );
+    }
+  };
+  for (let left = reader.u16be(); left > 0; left--) read(4);
+  while (reader.remaining > 0) read(6);
+  return { uid, needs: groups };
+}

@@ -1,0 +1,166 @@
+/**
+ * Resolves the names in `weave allow` rules to addresses, and evaluates the rules for a connection
+ * or a bridge port.
+ *
+ * Names that root assigns on a host are trusted. A VM chooses its own name and can use any address,
+ * so a self-assigned name can make the VM a rule's target but never its source.
+ */
+import { type Cidr, cidrContains, type Ip, toIp } from '../../core/ip.js';
+import type { Ipv6Mapping } from '../../core/ipv6-mapping.js';
+import type { NameEntry } from '../../dns/name-entry.js';
+import type { NameTable } from '../../dns/name-table.js';
+import { reverseName } from '../../dns/record-data.js';
+import { isVmId } from '../../workloads/vms/vm-registry.js';
+import type { ConnectionAttempt } from '../compiler/model.js';
+import { type AllowRule, ANY, NOBODY, parseEndpointCidr, shortName } from './rule.js';
+
+/** The identity of a workload, VM or host, for matching against rules. */
+export interface RuleSubject {
+  /** The addresses that the router assigned, as opposed to any that the workload claims. */
+  readonly addresses: readonly Ip[];
+  /** The names that a VM or host has chosen for itself. */
+  readonly labels: readonly string[];
+}
+
+export interface KnownNames {
+  readonly table: Pick<NameTable, 'lookUp' | 'lookUpReverse' | 'entriesOf' | 'localPeer'>;
+  readonly domain: string;
+}
+
+/** Maximum number of CNAME records to follow for one name. */
+const MAX_ALIASES = 4;
+
+/**
+ * Resolves and evaluates rules against the name table. Lookups are cached, so create a new instance
+ * when names change.
+ */
+export class RuleEvaluator {
+  readonly rules: readonly AllowRule[];
+  readonly targets: readonly string[];
+  readonly #names: KnownNames;
+  readonly #derivedIpv6: Ipv6Mapping;
+  /** A cache of trusted addresses by name. BOUNDED by the number of rules. */
+  readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
+
+  constructor(rules: readonly AllowRule[], names: KnownNames, twins: Ipv6Mapping) {
+    this.rules = rules;
+    this.targets = [...new Set(rules.map(({ to }) => to))];
+    this.#names = names;
+    this.#derivedIpv6 = twins;
+  }
+
+  /** Returns the A and AAAA records for a name, following CNAMEs. */
+  entriesOf(name: string): readonly NameEntry[] {
+    const { table, domain } = this.#names;
+    const found = new Set(table.lookUp(`${name}.${domain}`));
+    let aliases = 0;
+    // Iterating over a Set also visits the entries that are added during the loop.
+    for (const { type, data } of found) {
+      if (type !== 'CNAME' || ++aliases > MAX_ALIASES) continue;
+      for (const entry of table.lookUp(data.toLowerCase())) found.add(entry);
+    }
+    return [...found].filter(({ type }) => type === 'A' || type === 'AAAA');
+  }
+
+  /**
+   * Returns the addresses in the given records, including the IPv6 address derived from each IPv4
+   * address.
+   */
+  addressesOf(entries: readonly NameEntry[]): Ip[] {
+    const all = entries.flatMap(({ data }) => toIp(data) ?? []);
+    const cidrs = this.#derivedIpv6.withDerived(
+      all.map((address) => ({ address, prefixLength: 0 })),
+    );
+    return cidrs.map(({ address }) => address);
+  }
+
+  /**
+   * Returns the addresses to which root on some host has assigned the name. Names that VMs chose
+   * are excluded.
+   */
+  trustedAddresses(name: string): ReadonlySet<Ip> {
+    const addresses =
+      this.#trustedAddresses.get(name) ??
+      new Set(this.addressesOf(this.entriesOf(name).filter((one) => !isSelfAssignedName(one))));
+    this.#trustedAddresses.set(name, addresses);
+    return addresses;
+  }
+
+  /**
+   * Returns the CIDR in a rule's source or target, together with its derived IPv6 network. The
+   * result is empty for a name.
+   */
+  networksOf(end: string): readonly Cidr[] {
+    const network = parseEndpointCidr(end);
+    return network === null ? [] : this.#derivedIpv6.withDerived([network]);
+  }
+
+  has(end: string, address: Ip): boolean {
+    if (end === ANY || end === NOBODY) return end === ANY;
+    if (!end.includes('/')) return this.trustedAddresses(end).has(address);
+    return this.networksOf(end).some((network) => cidrContains(network, address));
+  }
+
+  /**
+   * Returns the rule targets that match a workload, VM or host. If there are none, its traffic is
+   * unrestricted.
+   */
+  targetsOf({ addresses, labels }: RuleSubject): string[] {
+    return this.targets.filter(
+      (to) => labels.includes(to) || addresses.some((address) => this.has(to, address)),
+    );
+  }
+
+  /**
+   * Evaluates a connection attempt. Returns the rules that protect the destination, and the first
+   * rule that allows the connection.
+   */
+  evaluate(destination: RuleSubject, { from, protocol, port }: Omit<ConnectionAttempt, 'to'>) {
+    const targets = this.targetsOf(destination);
+    const rules = this.rules.filter(({ to }) => targets.includes(to));
+    const allowing = rules.find(
+      ({ from: source, ports }) =>
+        this.has(source, from) &&
+        (ports === null ||
+          (ports.protocol === protocol && ports.first <= port && port <= ports.last)),
+    );
+    return { rules, allowing, isAllowed: rules.length === 0 || allowing !== undefined };
+  }
+
+  /** Identifies the owner of an address from the name table. */
+  subjectAt(address: Ip): RuleSubject {
+    const entries = this.#entriesAt(address);
+    const siblings = entries
+      .filter((entry) => !isSelfAssignedName(entry) && !entry.containerId.startsWith('weave:'))
+      .flatMap(({ origin, containerId }) =>
+        [...this.#names.table.entriesOf(origin)].filter(
+          (one) => one.containerId === containerId && one.tombstone === 0,
+        ),
+      );
+    const selfAssigned = siblings.length > 0 ? [] : entries.filter(isSelfAssignedName);
+    return {
+      addresses: [address, ...this.addressesOf(siblings)],
+      labels: selfAssigned.map(({ hostname }) => shortName(hostname, this.#names.domain)),
+    };
+  }
+
+  /**
+   * Returns a display name for an address, preferring a name that is a rule's target. Falls back to
+   * the address itself.
+   */
+  displayName(address: Ip): string {
+    const names = this.#entriesAt(address).map((one) =>
+      shortName(one.hostname, this.#names.domain),
+    );
+    return names.find((name) => this.targets.includes(name)) ?? names[0] ?? address;
+  }
+
+  #entriesAt(address: Ip): NameEntry[] {
+    const data = this.#derivedIpv6.toIpv4(address) ?? address;
+    const type = data.includes(':') ? 'AAAA' : 'A';
+    return [...this.#names.table.lookUpReverse(reverseName({ type, data }))];
+  }
+}
+
+/** Reports whether a name record was chosen by a VM for itself, and is therefore untrusted. */
+export const isSelfAssignedName = ({ containerId }: NameEntry): boolean => isVmId(containerId);

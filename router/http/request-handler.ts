@@ -1,0 +1,180 @@
+/**
+ * Creates the request handlers of the HTTP API. They reject requests from web pages, and modifying
+ * requests that non-root users send over TCP. Every rejected request is counted.
+ * Source: docs/reference/http-api.md 1, 9.
+ */
+
+import { SOCKET_HEADER } from '../../api/http-paths.js';
+import { MAX_BODY_BYTES } from '../../api/limits.js';
+import { errorCode, errorText, RequestError, WeaveError } from '../../core/errors.js';
+import {
+  createRequestListener,
+  type HttpMessage,
+  type HttpResponse,
+  type HttpRoute,
+  type RequestListener,
+} from '../../core/io/http-routes.js';
+import {
+  type ListenerKind,
+  type Route,
+  refuseUnknownParameters,
+  sendJson,
+  sendText,
+} from '../../core/io/route-helpers.js';
+import type { Logger } from '../../core/log.js';
+import type { ApiCounters } from './counters.js';
+import { checkCrossSiteRequest } from './cross-site-guard.js';
+import { PendingRequests } from './pending-requests.js';
+import { isRequestAllowed, ROOT_REQUIRED_MESSAGE } from './root-only.js';
+
+const OWN_USER = process.getuid?.() ?? 0;
+
+export interface ApiServerDeps {
+  /** The routes of all features, for all listeners. */
+  readonly routes: readonly Route[];
+  readonly counters: ApiCounters;
+  /**
+   * Returns the UID of a TCP client, or null if the client is unknown or remote. If this field is
+   * null, any client that can connect may make changes.
+   */
+  readonly lookUpClientUid: ((socket: HttpMessage['socket']) => number | null) | null;
+  readonly log: Logger;
+}
+
+/** Returns the routes that one kind of listener serves. */
+export const routesForListener = (kind: ListenerKind, routes: readonly Route[]): Route[] =>
+  routes.filter(({ listeners = ['control'] }) => listeners.includes(kind));
+
+export interface RequestChecks {
+  /** Whether the Host header must be `localhost` or an IP address. */
+  readonly host?: boolean;
+  /** Looks up the UID of a TCP client. If it is null or absent, the UID is not checked. */
+  readonly lookUpClientUid?: ApiServerDeps['lookUpClientUid'];
+  /**
+   * The control socket path to advertise in each response, or null if there is no control socket.
+   */
+  readonly socketPath?: string | null;
+}
+
+/**
+ * Creates the request handler of one listener.
+ * @param routes The routes that this listener serves.
+ */
+export function createApiHandler(
+  routes: readonly Route[],
+  checks: RequestChecks,
+  deps: Pick<ApiServerDeps, 'counters' | 'log'>,
+): RequestListener {
+  const { counters } = deps;
+  const pending = new PendingRequests();
+  return createRequestListener({
+    routes: routes.map((route) => withChecks(route, pending)),
+    maxBodyBytes: MAX_BODY_BYTES,
+    parseBody,
+    admit: admission(checks, counters),
+    onUnknown: (path, isKnown, reply) => {
+      if (isKnown) {
+        counters.reject('method-not-allowed');
+        return sendText(reply, 405, '');
+      }
+      counters.reject('not-found');
+      if (DOCKER_PATH.test(path)) return sendJson(reply, { message: NOT_DOCKER }, 404);
+      return sendText(reply, 404, '404 page not found\n');
+    },
+    onError: (error, path, reply) => sendError(error, path, reply, deps),
+  });
+}
+
+/** Wraps a route's handler in the checks that the route requires. */
+function withChecks(route: Route, pending: PendingRequests): HttpRoute {
+  const { parameters, mayBlock = false, handle } = route;
+  return {
+    ...route,
+    handle: (request, reply) => {
+      if (parameters !== undefined) refuseUnknownParameters(request, parameters);
+      return mayBlock
+        ? pending.run(async () => await handle(request, reply))
+        : handle(request, reply);
+    },
+  };
+}
+
+/**
+ * Parses a form body (Weave Net 2 routes) or a JSON body (newer routes). Other content types are
+ * ignored.
+ */
+function parseBody(text: string, type: string): unknown {
+  if (type.startsWith('application/x-www-form-urlencoded')) return new URLSearchParams(text);
+  if (!type.startsWith('application/json')) return null;
+  try {
+    return JSON.parse(text);
+  } catch (error) {
+    throw new RequestError('not-json', `the request body is not valid JSON: ${errorText(error)}`);
+  }
+}
+
+function admission(
+  { host: checkHost = false, lookUpClientUid = null, socketPath = null }: RequestChecks,
+  counters: ApiCounters,
+): (message: HttpMessage, reply: HttpResponse) => boolean {
+  // Node encodes header values as Latin-1, so convert the path to one character per UTF-8 byte.
+  const socketHeader = socketPath && Buffer.from(socketPath).toString('latin1');
+  return (message, reply) => {
+    reply.setHeader('X-Content-Type-Options', 'nosniff');
+    if (socketHeader !== null) reply.setHeader(SOCKET_HEADER, socketHeader);
+    const { method = '', headers } = message;
+    const { host, origin } = headers;
+    const [fetchSite, mode, destination] = ['site', 'mode', 'dest'].map(
+      (name) => headers[`sec-fetch-${name}`] as string | undefined,
+    );
+    const isNavigation = method === 'GET' && mode === 'navigate' && destination === 'document';
+    const refusal = checkCrossSiteRequest({ host, origin, fetchSite, isNavigation }, checkHost);
+    if (refusal !== null) {
+      counters.reject(refusal.reason);
+      sendText(reply, 403, `${refusal.text}\n`);
+      return false;
+    }
+    if (lookUpClientUid === null) return true;
+    if (isRequestAllowed(method, () => lookUpClientUid(message.socket), OWN_USER)) return true;
+    counters.reject('not-root');
+    sendText(reply, 403, `${ROOT_REQUIRED_MESSAGE}\n`);
+    return false;
+  };
+}
+
+/**
+ * Matches Docker API paths, so that a misdirected Docker client gets a helpful error. Weave Net 2
+ * served its Docker proxy on the socket path that is now the control socket.
+ */
+const DOCKER_PATH = /^\/(v1\.\d+\/|(_ping|version|session|grpc)$)/;
+const NOT_DOCKER =
+  "this is the Weave Net control API, not the Docker API proxy; run 'weave env' to get the proxy's address";
+
+/** Sends an error response and counts the rejection. Unexpected errors are also logged. */
+function sendError(
+  error: unknown,
+  path: string,
+  reply: HttpResponse,
+  { counters, log }: Pick<ApiServerDeps, 'counters' | 'log'>,
+): void {
+  const status = error instanceof RequestError ? statusOf(error) : 500;
+  if (status < 500) counters.reject(status === 413 ? 'too-large' : 'bad-request');
+  // Overload is not logged, so that a client cannot flood the log.
+  else if (error instanceof RequestError && status === 503) counters.reject('busy');
+  else {
+    counters.reject('failed');
+    log.error('API request failed', { path, code: errorCode(error), error: errorText(error) });
+  }
+  // Only a WeaveError is safe to show. Other errors may contain internal details.
+  const text =
+    error instanceof WeaveError ? errorText(error) : 'internal error; see the router log';
+  sendText(reply, status, `${text}\n`);
+}
+
+/** HTTP status codes for well-formed requests that IPAM rejects. */
+const ALLOCATOR_STATUS: Readonly<Record<string, number>> = {
+  'ipam-too-many-requests': 503,
+  'ipam-take-over-refused': 409,
+};
+
+const statusOf = (error: RequestError): number => ALLOCATOR_STATUS[error.code] ?? error.httpStatus;

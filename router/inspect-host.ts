@@ -1,0 +1,45 @@
+/** Inspects the host's network at startup and chooses the local peer name. */
+import { formatMac, type Mac } from '../core/mac.js';
+import { formatPeerName, type PeerName } from '../core/peer-name.js';
+import { createHost, type HostFeature } from '../host/index.js';
+import { podNames } from '../kubernetes/index.js';
+import { checkRangeOverlap, createContainerEngines } from '../workloads/index.js';
+import { choosePeerName } from './peers/choose-peer-name.js';
+import { readSystemIds } from './peers/system-ids.js';
+import type { RunContext } from './run-context.js';
+
+/**
+ * Inspects the host without changing it.
+ * @throws {WeaveError} If the allocation range overlaps a network that the host already uses.
+ */
+export async function inspectHost(context: RunContext): Promise<HostFeature> {
+  const { config, store, env } = context;
+  const { ipam, procPath, engineSockets } = config;
+  const engines = createContainerEngines(
+    engineSockets,
+    config.kubernetes === null ? undefined : () => podNames(procPath),
+  );
+  const found = createHost(config, {
+    env,
+    store,
+    engines,
+    chooseName: (bridgeMac) => chooseName(context, bridgeMac),
+  });
+  if (ipam !== null) await checkRangeOverlap(ipam, found.host);
+  return found;
+}
+
+function chooseName({ config, store, env }: RunContext, bridgeMac: Mac | null): PeerName {
+  const { name: option, hostRoot, nickname } = config;
+  const { name, source } = choosePeerName(
+    {
+      option,
+      bridgeMac: bridgeMac === null ? null : formatMac(bridgeMac),
+      stored: store.state.peerName,
+      systemIds: readSystemIds(hostRoot),
+    },
+    env.random,
+  );
+  env.log.info('using peer name', { peer: formatPeerName(name), nickname, source });
+  return name;
+}

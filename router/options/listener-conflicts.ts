@@ -1,0 +1,58 @@
+/** Detects options that would make two of the router's listeners use the same port or socket. */
+import { ConfigError } from '../../core/errors.js';
+import { MAX_LANES } from '../../core/limits.js';
+import type { ListenAddress } from '../../core/listen-address.js';
+import { lanePort } from '../../core/ports.js';
+import type { OptionName, RouterOptionValues } from './option-table.js';
+
+const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });
+
+/** Returns the listen address of each option, or null for a disabled listener. */
+const listenersOf = (
+  values: RouterOptionValues,
+): { [name in OptionName]?: ListenAddress | null } => ({
+  port: { kind: 'tcp', host: values.host[0] ?? null, port: values.port },
+  'dns-listen-address': values['no-dns'] ? null : { kind: 'tcp', ...values['dns-listen-address'] },
+  'http-addr': values['http-addr'],
+  'status-addr': values['status-addr'],
+  'metrics-addr': values['metrics-addr'],
+  'npc-metrics-addr': values['expect-npc'] ? values['npc-metrics-addr'] : null,
+  socket: unix(values.socket),
+  'plugin-mesh-socket': values.plugin ? unix(values['plugin-mesh-socket']) : null,
+  'plugin-socket': values.plugin ? unix(values['plugin-socket']) : null,
+  proxy: values.proxy ? unix(values.H) : null,
+});
+
+/**
+ * Returns a description of the port or socket that both addresses use, or null if they don't
+ * conflict.
+ */
+function shared(a: ListenAddress | null, b: ListenAddress | null): string | null {
+  if (a?.kind === 'unix' && b?.kind === 'unix') return a.path === b.path ? a.path : null;
+  if (a?.kind !== 'tcp' || b?.kind !== 'tcp' || a.port !== b.port || a.port === 0) return null;
+  const isEverywhere = [a, b].some(({ host }) => [null, '0.0.0.0', '::'].includes(host));
+  return isEverywhere || a.host === b.host ? `port ${a.port}` : null;
+}
+
+export function findListenerConflicts(values: RouterOptionValues): ConfigError[] {
+  const all = Object.entries(listenersOf(values));
+  return all.flatMap(([option, address], index) =>
+    all.slice(index + 1).flatMap(([other, its]) => {
+      const what = shared(address, its);
+      const text = `${what} is also used by --${other}; change one of the two options`;
+      return what === null ? [] : new ConfigError(`--${option}`, text);
+    }),
+  );
+}
+
+/**
+ * Returns the number of lanes whose ports are available. Lanes are optional, so the count stops at
+ * the DNS port or at the end of the port range.
+ */
+export function countAvailableLanePorts(values: RouterOptionValues): number {
+  const taken = values['no-dns'] ? null : values['dns-listen-address'].port;
+  const isFree = (port: number): boolean => port <= 65_535 && port !== taken;
+  let count = 0;
+  while (count < MAX_LANES && isFree(lanePort(values.port, count + 1))) count++;
+  return count;
+}

@@ -1,0 +1,97 @@
+/**
+ * Publishes this router's version, start time and looping bridge ports in the record store, and
+ * collects the same information from other routers. The record format is:
+ *
+ *   start time u48 (Unix seconds) ‖ space-separated UTF-8 strings: version, then port names
+ */
+import type { ReportExtras } from '../../api/report.js';
+import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
+import type { Clock } from '../../core/clock.js';
+import { formatPeerName, type PeerName } from '../../core/peer-name.js';
+import { escapeUnprintable, truncateText } from '../../core/text.js';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/record.js';
+
+const MAX_TEXT_CHARS = 40;
+const MAX_PORTS = 4;
+/**
+ * The start time is republished if the wall clock steps by more than this, for example on the first
+ * NTP sync.
+ */
+const CLOCK_STEP_S = 60;
+
+export interface RouterInfo {
+  readonly version: string;
+  /** The start time in Unix seconds, according to that host's clock. */
+  readonly startedSeconds: number;
+  readonly loopedPorts: readonly string[];
+}
+
+export class RouterInfoExchange {
+  readonly #self: PeerName;
+  readonly #records: RecordPubSub;
+  readonly #clock: Clock;
+  readonly #startedMs: number;
+  #own: RouterInfo;
+  /** The records of other routers. BOUNDED by the number of hosts in the topology. */
+  readonly #others = new Map<PeerName, RouterInfo>();
+
+  constructor(self: PeerName, version: string, book: RecordPubSub, clock: Clock) {
+    this.#self = self;
+    this.#records = book;
+    this.#clock = clock;
+    this.#startedMs = clock.nowMs();
+    this.#own = { version, startedSeconds: Number.NEGATIVE_INFINITY, loopedPorts: [] };
+    book.subscribe(HOST_RECORD_TYPE.facts, {
+      decode: readFacts,
+      onRecords: (host, [record]) => {
+        if (record === undefined) this.#others.delete(host);
+        else this.#others.set(host, record);
+      },
+    });
+    this.publish([]);
+  }
+
+  /** The information about every router, including the local one. */
+  get all(): ReadonlyMap<PeerName, RouterInfo> {
+    return new Map([...this.#others, [this.#self, this.#own]]);
+  }
+
+  /** Returns the version and uptime of each router, for the report. */
+  report(): NonNullable<ReportExtras['Routers']> {
+    const nowSeconds = Math.floor(this.#clock.wallMs() / 1000);
+    return [...this.all].map(([peer, { version, startedSeconds }]) => ({
+      Peer: formatPeerName(peer),
+      Version: version,
+      UptimeSeconds: Math.max(0, nowSeconds - startedSeconds),
+    }));
+  }
+
+  /**
+   * Republishes the local record if the looping ports or the start time have changed. Call it
+   * periodically.
+   */
+  publish(ports: readonly string[]): void {
+    const own = this.#own;
+    const upMs = this.#clock.nowMs() - this.#startedMs;
+    const startedSeconds = Math.max(0, Math.floor((this.#clock.wallMs() - upMs) / 1000));
+    const loopedPorts = ports.slice(0, MAX_PORTS);
+    const hasClockStepped = Math.abs(startedSeconds - own.startedSeconds) > CLOCK_STEP_S;
+    if (!hasClockStepped && loopedPorts.join() === own.loopedPorts.join()) return;
+    this.#own = { ...own, startedSeconds, loopedPorts };
+    const texts = utf8([own.version, ...loopedPorts].join(' '));
+    this.#records.publish(
+      HOST_RECORD_TYPE.facts,
+      0,
+      new ByteWriter().u48be(startedSeconds).bytes(texts).finish(),
+    );
+  }
+}
+
+function readFacts(content: Uint8Array): RouterInfo {
+  const reader = new ByteReader(content);
+  const startedSeconds = reader.u48be();
+  const [version = '', ...loopedPorts] = fromUtf8(reader.bytes(reader.remaining))
+    .split(' ', 1 + MAX_PORTS)
+    .map((text) => escapeUnprintable(truncateText(text, MAX_TEXT_CHARS)));
+  return { version, startedSeconds, loopedPorts };
+}

@@ -1,0 +1,184 @@
+/**
+ * Detects that this VM was restored from a snapshot or cloned while running. Both copies would have
+ * the same keys and counters, and the resulting nonce reuse would let an attacker decrypt and forge
+ * frames. There are three detectors:
+ *
+ * - The kernel logs a change of the VM generation ID (Linux 5.18 and later).
+ * - The hardware clock, which the hypervisor keeps running, jumps ahead of the monotonic clock.
+ * - The system clock jumps ahead when a guest agent or NTP corrects it.
+ *
+ * The clock detectors also fire after any other long suspension, by which time the peers have
+ * closed their connections anyway. A jump is ignored if a clock only returns to an earlier offset
+ * or is set from the other clock.
+ */
+
+import { readFileSync } from 'node:fs';
+import type { Env } from '../../core/env.js';
+import { errorCode, errorText } from '../../core/errors.js';
+import { KernelLog } from '../../sys/kernel-log.js';
+
+/**
+ * The hardware clock is read only once in this many polls, because a read takes up to a
+ * millisecond.
+ */
+const ROUNDS_PER_READING = 4;
+/** The smallest clock jump that counts. Routine NTP corrections are smaller. */
+const JUMP_MS = 5_000;
+/**
+ * The kernel's log message for a VM fork. Source: drivers/char/random.c, `add_vmfork_randomness`.
+ */
+const VM_FORK_MESSAGE = 'random: crng reseeded due to virtual machine fork';
+/** Maximum number of kernel log messages read per poll. */
+const MAX_LOG_MESSAGES = 10_000;
+const HARDWARE_CLOCK = '/sys/class/rtc/rtc0/since_epoch';
+
+export interface VmCloneDetectorDeps {
+  readonly env: Env;
+  readonly onCloned: () => void;
+}
+
+export interface CloneDetectionSources {
+  /** Opens the kernel log. Throws if the process lacks permission. */
+  readonly openLog: () => Pick<KernelLog, 'next' | 'close'>;
+  /**
+   * Returns the hardware clock in Unix milliseconds, with one-second resolution. Throws if there is
+   * no RTC.
+   */
+  readonly hardwareMs: () => number;
+}
+
+const machine: CloneDetectionSources = {
+  openLog: () => new KernelLog(),
+  hardwareMs: () => Number(readFileSync(HARDWARE_CLOCK, 'utf8')) * 1_000,
+};
+
+interface Detector {
+  readonly text: string;
+  /**
+   * Returns the length of the pause detected since the last call: 0 for none, or `Infinity` if the
+   * length is unknown. Throws if the detector has failed permanently.
+   */
+  readonly pauseMs: () => number;
+  /**
+   * A pause that another detector has already reported and this one is expected to repeat, or 0.
+   */
+  awaitedMs: number;
+}
+
+export class VmCloneDetector {
+  readonly #deps: VmCloneDetectorDeps;
+  readonly #source: CloneDetectionSources;
+  #detectors: Detector[] = [];
+  #closeLog: () => void = () => {};
+
+  constructor(deps: VmCloneDetectorDeps, source = machine) {
+    this.#deps = deps;
+    this.#source = source;
+  }
+
+  start(): void {
+    const { clock } = this.#deps.env;
+    const { hardwareMs } = this.#source;
+    let round = 0;
+    this.#add('VM generation ID changed', () => this.#watchLog());
+    this.#add('hardware clock jumped forward', () => {
+      // The kernel and hwclock(8) set the hardware clock from the system clock, which is not a
+      // pause.
+      const isSet = (ms: number): boolean => Math.abs(ms - clock.wallMs()) < JUMP_MS;
+      const pauseMs = this.#watchClock(hardwareMs, isSet);
+      return () => (++round % ROUNDS_PER_READING === 0 ? pauseMs() : 0);
+    });
+    this.#add('system clock jumped forward', () => this.#watchClock(() => clock.wallMs()));
+  }
+
+  stop(): void {
+    this.#closeLog();
+  }
+
+  /** Polls all detectors. Call it twice a second. */
+  poll(): void {
+    const pauses = this.#detectors.map((sign) => ({ sign, pauseMs: this.#pauseMs(sign) }));
+    const first = pauses.find(
+      ({ sign, pauseMs }) => pauseMs > 0 && !isAlreadyReported(sign, pauseMs),
+    );
+    for (const { sign, pauseMs } of pauses) {
+      if (pauseMs > 0) sign.awaitedMs = 0;
+      else if (first !== undefined) sign.awaitedMs = first.pauseMs;
+    }
+    if (first === undefined) return;
+    const { onCloned } = this.#deps;
+    const { log } = this.#deps.env;
+    const text =
+      'this machine was cloned or suspended; restarting encrypted connections with new keys';
+    log.warn(text, { sign: first.sign.text });
+    onCloned();
+  }
+
+  #add(text: string, watch: () => () => number): void {
+    try {
+      this.#detectors.push({ text, pauseMs: watch(), awaitedMs: 0 });
+    } catch (error) {
+      this.#logUnavailable(text, error);
+    }
+  }
+
+  #pauseMs(sign: Detector): number {
+    try {
+      return sign.pauseMs();
+    } catch (error) {
+      this.#detectors = this.#detectors.filter((other) => other !== sign);
+      this.#logUnavailable(sign.text, error);
+      return 0;
+    }
+  }
+
+  #logUnavailable(sign: string, error: unknown): void {
+    const fields = { sign, code: errorCode(error), error: errorText(error) };
+    this.#deps.env.log.debug('a VM clone detection method is unavailable', fields);
+  }
+
+  #watchLog(): () => number {
+    const log = this.#source.openLog();
+    this.#closeLog = () => log.close();
+    return () => {
+      let sawFork = false;
+      for (let count = 0; count < MAX_LOG_MESSAGES; count++) {
+        const text = log.next();
+        if (text === null) break;
+        sawFork ||= text === VM_FORK_MESSAGE;
+      }
+      return sawFork ? Number.POSITIVE_INFINITY : 0;
+    };
+  }
+
+  /**
+   * Returns a function that reports how far a clock has jumped ahead of the monotonic clock.
+   * @param isSet Returns whether a reading was set from another clock, in which case the jump is
+   *   ignored.
+   */
+  #watchClock(readMs: () => number, isSet = (_ms: number): boolean => false): () => number {
+    const { clock } = this.#deps.env;
+    let beforeMs = readMs() - clock.nowMs();
+    let furthestMs = beforeMs;
+    return () => {
+      const ms = readMs();
+      const offsetMs = ms - clock.nowMs();
+      const jumpMs = offsetMs - beforeMs;
+      // Ignore a return to the highest offset seen. Two daemons may be competing, or correcting
+      // a stalled clock.
+      const isReturn = Math.abs(offsetMs - furthestMs) < JUMP_MS;
+      beforeMs = offsetMs;
+      furthestMs = Math.max(furthestMs, offsetMs);
+      return jumpMs < JUMP_MS || isReturn || isSet(ms) ? 0 : jumpMs;
+    };
+  }
+}
+
+/**
+ * Returns whether another detector has already reported this pause. A VM generation change always
+ * counts as new, because both copies produce the same random numbers, and thus the same keys, until
+ * the kernel reseeds.
+ */
+const isAlreadyReported = ({ awaitedMs }: Detector, pauseMs: number): boolean =>
+  pauseMs < Number.POSITIVE_INFINITY &&
+  (awaitedMs === Number.POSITIVE_INFINITY || Math.abs(pauseMs - awaitedMs) < JUMP_MS);

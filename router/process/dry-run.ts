@@ -1,0 +1,155 @@
+/**
+ * Performs a dry run before a take-over. It starts a second router with the same settings in a
+ * private network namespace, on a copy of the stored state, and waits until it is ready.
+ *
+ * This catches failures while the old router is still forwarding: a missing capability or device, a
+ * listen address that the host doesn't have, unreadable state, or a full disk.
+ */
+import { type ChildProcess, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { copyFileSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { DRY_RUN_DIRECTORY, StateFile } from '../../api/host-resources.js';
+import { httpTransport } from '../../api/io/http-transport.js';
+import { listStateFiles } from '../../api/io/stored-files.js';
+import { RouterClient } from '../../api/router-client.js';
+import { fromUtf8 } from '../../core/bytes.js';
+import { errorText } from '../../core/errors.js';
+import { addressBits, type Ip, isLinkLocal } from '../../core/ip.js';
+import { listLocalAddresses, RouteNetlink } from '../../sys/netlink/rtnetlink.js';
+import { withNewNetns } from '../../sys/netns.js';
+import { PASSWORD_VARIABLE } from '../options/password.js';
+
+/**
+ * The timeout for the dry run. Startup takes a second or two, but much longer on a busy machine.
+ */
+const TIMEOUT_MS = 60_000;
+const POLL_MS = 100;
+
+/**
+ * Options that keep the dry run from contacting peers or container engines and from changing the
+ * host.
+ */
+const ISOLATION_OPTIONS = [
+  ...['--take-over=false', '--resume=false', '--no-expose=true', '--host-root=', '--docker-api='],
+  ...['--plugin=false', '--proxy=false', '--plugin-v2=false', '--expect-npc=false'],
+];
+
+export interface DryRunOptions {
+  /** The value of `--db-prefix`. */
+  readonly dbPrefix: string;
+  /** The value of `--socket`. */
+  readonly socketPath: string;
+  /** All settings, as command-line arguments. */
+  readonly args: readonly string[];
+  /** The secret network password, or null if there is none. */
+  readonly password: Uint8Array | null;
+  /** The environment of the current process. */
+  readonly env: Readonly<Record<string, string | undefined>>;
+}
+
+/** Performs the dry run. Returns the reason why it failed, or null on success. */
+export async function dryRunRouter(options: DryRunOptions): Promise<string | null> {
+  const directory = `${options.dbPrefix}${DRY_RUN_DIRECTORY}`;
+  const socketPath = `${options.socketPath}.rehearsal`;
+  const clean = (): void => {
+    for (const path of [directory, socketPath]) rmSync(path, { recursive: true, force: true });
+  };
+  const dbPrefix = `${directory}/`;
+  let router: ChildProcess | null = null;
+  const end = (): void => void router?.kill('SIGKILL');
+  process.once('exit', end);
+  try {
+    clean();
+    copyState(options.dbPrefix, directory);
+    router = spawnIsolated(options, [`--db-prefix=${dbPrefix}`, `--socket=${socketPath}`]);
+    await once(router, 'spawn');
+    const fault = await untilReady(router, socketPath);
+    if (fault === null) return null;
+    const reason = hasEnded(router)
+      ? storedFault(dbPrefix)
+      : `timed out waiting for readiness: ${fault}`;
+    return `a dry run with the new settings failed: ${reason}`;
+  } catch (error) {
+    return `cannot perform a dry run with the new settings: ${errorText(error)}`;
+  } finally {
+    if (router?.pid !== undefined && !hasEnded(router)) {
+      end();
+      await once(router, 'exit');
+    }
+    process.off('exit', end);
+    clean();
+  }
+}
+
+/**
+ * Files that the dry run must not see. It would reattach the workloads, and the exit record belongs
+ * to the real router.
+ */
+const NOT_COPIED = [StateFile.workloads, StateFile.fault, DRY_RUN_DIRECTORY];
+
+function copyState(dbPrefix: string, directory: string): void {
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
+  for (const path of listStateFiles(dbPrefix)) {
+    const name = path.slice(dbPrefix.length);
+    if (!NOT_COPIED.some((other) => name.startsWith(other)))
+      copyFileSync(path, `${directory}/${name}`);
+  }
+}
+
+/**
+ * Starts the router in a temporary network namespace. The host's addresses are added to it so that
+ * listeners can bind.
+ */
+function spawnIsolated(
+  { args: words, password, env }: DryRunOptions,
+  places: readonly string[],
+): ChildProcess {
+  const { NOTIFY_SOCKET: _, WATCHDOG_USEC: __, ...others } = env;
+  const open = password === null ? ['--password='] : [];
+  const argv = [...process.execArgv, process.argv[1] ?? '', ...words, ...open];
+  const addresses = listLocalAddresses();
+  return withNewNetns(() => {
+    addLoopbackAddresses(addresses);
+    return spawn(process.execPath, [...argv, ...ISOLATION_OPTIONS, ...places], {
+      // If this process is killed, the IPC channel closes and the child exits. See signals.ts.
+      stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
+      env: { ...others, [PASSWORD_VARIABLE]: password === null ? '' : fromUtf8(password) },
+    });
+  });
+}
+
+function addLoopbackAddresses(addresses: readonly Ip[]): void {
+  const netlink = new RouteNetlink();
+  try {
+    const { index } = netlink.link('lo');
+    netlink.setUp(index);
+    for (const address of new Set(addresses)) {
+      if (isLinkLocal({ address }) || /^(127\.|::1$)/.test(address)) continue;
+      netlink.addAddress(index, { address, prefixLength: addressBits(address) });
+    }
+  } finally {
+    netlink.close();
+  }
+}
+
+/**
+ * Waits until the router is ready and returns null. If it exits or times out first, returns the
+ * last readiness error.
+ */
+async function untilReady(router: ChildProcess, socketPath: string): Promise<string | null> {
+  const client = new RouterClient(httpTransport([{ kind: 'unix', path: socketPath }]));
+  const endMs = performance.now() + TIMEOUT_MS;
+  for (let fault: string | null = ''; ; await sleep(POLL_MS)) {
+    fault = await client.notReadyReason().catch(errorText);
+    if (fault === null || hasEnded(router) || performance.now() >= endMs) return fault;
+  }
+}
+
+const hasEnded = ({ exitCode, signalCode }: ChildProcess): boolean =>
+  exitCode !== null || signalCode !== null;
+
+function storedFault(dbPrefix: string): string {
+  const { fault } = JSON.parse(readFileSync(`${dbPrefix}${StateFile.fault}`, 'utf8'));
+  return fault;
+}

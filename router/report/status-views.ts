@@ -1,0 +1,387 @@
+/**
+ * Renders the text views under /status from the report. They match Weave Net 2, with these
+ * deliberate differences:
+ *
+ * - Connection attributes are separated by spaces (`encrypted=true mtu=1414`).
+ * - Each connection also shows its RTT, its loss and the reason if it doesn't use fastdp.
+ * - Peers without a direct connection are listed after the connections.
+ * - The main view ends with the hosts and the warnings.
+ *
+ * Source: docs/reference/http-api.md 7, docs/reference/cli.md 5 and 10.
+ */
+import { listReportProblems } from '../../api/findings.js';
+import type {
+  NullableList,
+  Report,
+  ReportConnection,
+  ReportDns,
+  ReportIpam,
+  ReportPodNetwork,
+  ReportRoundTrip,
+} from '../../api/report.js';
+import { multicastRows } from '../../multicast/index.js';
+
+/**
+ * The renderers by view name, which is the last path segment. A renderer returns null if its
+ * service is disabled.
+ */
+export const statusViews: ReadonlyMap<string, (report: Report) => string | null> = new Map([
+  ['targets', targetsPage],
+  ['connections', connectionsPage],
+  ['peers', peersPage],
+  ['members', membersPage],
+  ['multicast', multicastPage],
+  ['dns', dnsPage],
+  ['ipam', ipamPage],
+]);
+
+const listOf = <T>(list: NullableList<T>): readonly T[] => list ?? [];
+const lines = (rows: readonly string[]): string => rows.map((row) => `${row}\n`).join('');
+const row = (label: string, value: string | number): string => `${label.padStart(15)}: ${value}`;
+const joined = (list: NullableList<string>): string => listOf(list).join(', ') || 'none';
+
+export function renderStatus(report: Report): string {
+  const blocks = [[row('Version', `${report.Version} (${versionCheckText(report)})`)]];
+  blocks.push(routerBlock(report));
+  if (report.IPAM != null) blocks.push(ipamBlock(report.IPAM, report));
+  if (report.DNS != null) blocks.push(dnsBlock(report.DNS));
+  if (report.Proxy != null) {
+    blocks.push([row('Service', 'proxy'), row('Address', joined(report.Proxy.Addresses))]);
+  }
+  if (report.Plugin != null) blocks.push(pluginBlock(report.Plugin));
+  const dhcp = report.WeaveNet?.Dhcp ?? null;
+  if (dhcp !== null) blocks.push([row('Service', 'dhcp'), row('Status', dhcp)]);
+  const rules = report.WeaveNet?.Rules;
+  if (rules !== undefined) {
+    const gaps = rules.Unenforced.map((host) => row('Not enforced', host));
+    blocks.push([row('Service', 'rules'), row('Rules', rules.Rules.length), ...gaps]);
+  }
+  const pods = report.WeaveNet?.PodNetwork ?? null;
+  if (pods !== null) blocks.push(podsBlock(pods));
+  const hosts = hostRows(report);
+  if (hosts.length > 0) blocks.push(hosts);
+  const members = report.WeaveNet?.Members ?? null;
+  if (members !== null) blocks.push([row('Fingerprint', members.Fingerprint)]);
+  // Print the warnings last, where they are most visible in a terminal.
+  const warnings = report.WeaveNet == null ? [] : listReportProblems(report);
+  if (warnings.length > 0) blocks.push(warnings.map((warning) => row('Warning', warning)));
+  return blocks.map(lines).join('\n');
+}
+
+function podsBlock({
+  Role: role,
+  Pods: pods,
+  Waiting: waiting,
+  Runtime: runtime,
+}: ReportPodNetwork) {
+  const interfaces =
+    runtime === ''
+      ? 'added after the pod starts'
+      : `added before the containers start (${runtime})`;
+  return [
+    row('Service', 'pods'),
+    row('Network', role === 'only' ? 'primary pod network' : 'secondary pod network'),
+    row('Connected', counted(pods, [[waiting, 'waiting']])),
+    ...(role === 'only' ? [] : [row('Interfaces', interfaces)]),
+  ];
+}
+
+/** Maximum number of hosts listed. `weave status dns` shows them all. */
+const MAX_HOST_ROWS = 20;
+
+/** Returns the rows that list the overlay address and DNS name of each host. */
+function hostRows({ Router: router, WeaveNet: extras }: Report): string[] {
+  const hosts = extras?.Hosts ?? [];
+  const shown = hosts.slice(0, MAX_HOST_ROWS).map(({ Peer, Hostname, Address }) => {
+    const own = Peer === router.Name ? ' (this host)' : '';
+    return `${Address.padEnd(15)} ${Hostname.replace(/\.$/, '')}${own}`;
+  });
+  const rest = hosts.length - shown.length;
+  const texts = rest === 0 ? shown : [...shown, `and ${rest} more, see 'weave status dns'`];
+  return texts.map((text, index) =>
+    index === 0 ? row('Hosts', text) : `${' '.repeat(17)}${text}`,
+  );
+}
+
+function versionCheckText(report: Report): string {
+  const check = report.VersionCheck;
+  const next = check.NextCheckAt.replace(/^(\d+)-(\d+)-(\d+)T([\d:]+).*$/, '$1/$2/$3 $4');
+  if (!check.Enabled) return 'version check update disabled';
+  if (!check.Success) return `failed to check latest version - see logs; next check at ${next}`;
+  if (check.NewVersion !== '') return `version ${check.NewVersion} available - please upgrade!`;
+  return `up to date; next check at ${next}`;
+}
+
+function routerBlock(report: Report): string[] {
+  const router = report.Router;
+  const { ProtocolMinVersion: min, ProtocolMaxVersion: max } = router;
+  return [
+    row('Service', 'router'),
+    row('Protocol', `${router.Protocol} ${min === max ? max : `${min}..${max}`}`),
+    row('Name', `${router.Name}(${router.NickName})`),
+    row('Encryption', router.Encryption ? 'enabled' : 'disabled'),
+    row('PeerDiscovery', router.PeerDiscovery ? 'enabled' : 'disabled'),
+    row('Targets', listOf(router.Targets).length),
+    row('Connections', connectionCounts(listOf(router.Connections))),
+    row('Peers', peerCounts(report)),
+    row('TrustedSubnets', joined(router.TrustedSubnets)),
+  ];
+}
+
+/** Formats a total with its non-zero parts, for example `3 (2 established, 1 failed)`. */
+function counted(total: number, counts: readonly (readonly [number, string])[]): string {
+  const parts = counts.filter(([count]) => count > 0).map(([count, word]) => `${count} ${word}`);
+  return parts.length === 0 ? `${total}` : `${total} (${parts.join(', ')})`;
+}
+
+function connectionCounts(connections: readonly ReportConnection[]): string {
+  const states = ['established', 'pending', 'retrying', 'failed', 'connecting', 'stopped'];
+  const counts = states.map((state): [number, string] => [
+    connections.filter((connection) => connection.State === state).length,
+    state,
+  ]);
+  return counted(connections.length, counts);
+}
+
+function peerCounts(report: Report): string {
+  const peers = listOf(report.Router.Peers);
+  let established = 0;
+  let pending = 0;
+  for (const peer of peers) {
+    for (const { Established: works } of listOf(peer.Connections)) {
+      if (works) established++;
+      else pending++;
+    }
+  }
+  const counts = [
+    ...(established > 0 ? [`${established} established`] : []),
+    ...(pending > 0 ? [`${pending} pending`] : []),
+  ];
+  if (counts.length === 0) return `${peers.length}`;
+  return `${peers.length} (with ${counts.join(', ')} connections)`;
+}
+
+function ipamBlock(ipam: ReportIpam, report: Report): string[] {
+  const ipv6Range = report.WeaveNet?.Ipam?.Ipv6Range ?? null;
+  return [
+    row('Service', 'ipam'),
+    row('Status', ipamStatus(ipam, report)),
+    row('Range', ipam.Range),
+    row('DefaultSubnet', ipam.DefaultSubnet),
+    ...(ipv6Range === null ? [] : [row('IPv6Range', ipv6Range)]),
+  ];
+}
+
+/**
+ * Returns the IPAM status line. If the report has no summary, the line is derived as in Weave Net
+ * 2, treating peers in the topology as reachable.
+ */
+function ipamStatus(ipam: ReportIpam, report: Report): string {
+  const own = report.WeaveNet?.Ipam?.Summary;
+  if (own !== undefined) return own;
+  const entries = listOf(ipam.Entries);
+  const pending = listOf(ipam.PendingAllocates).length + listOf(ipam.PendingClaims).length;
+  if (entries.length > 0) {
+    const known = new Set(listOf(report.Router.Peers).map((peer) => peer.Name));
+    const reachable = (entry: (typeof entries)[number]): boolean =>
+      entry.Size > 0 && (entry.IsKnownPeer || known.has(entry.Peer));
+    if (!entries.some(reachable)) {
+      return "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead";
+    }
+    return pending > 0 ? 'waiting for IP(s) to become available' : 'ready';
+  }
+  if (ipam.Paxos === null) return 'idle';
+  if (!ipam.Paxos.Elector) return 'priming';
+  return `awaiting consensus (quorum: ${ipam.Paxos.Quorum}, known: ${ipam.Paxos.KnownNodes})`;
+}
+
+const liveEntries = (dns: ReportDns) => listOf(dns.Entries).filter((e) => e.Tombstone === 0);
+
+function dnsBlock(dns: ReportDns): string[] {
+  return [
+    row('Service', 'dns'),
+    row('Domain', dns.Domain),
+    row('Upstream', joined(dns.Upstream)),
+    row('TTL', dns.TTL),
+    row('Entries', liveEntries(dns).length),
+  ];
+}
+
+function pluginBlock(plugin: NonNullable<Report['Plugin']>): string[] {
+  const second = plugin.Config['EnableV2'] === true;
+  return [
+    row('Service', second ? 'plugin (v2)' : 'plugin (legacy)'),
+    ...(second ? [] : [row('DriverName', plugin.DriverName)]),
+  ];
+}
+
+function targetsPage(report: Report): string {
+  return lines(listOf(report.Router.Targets));
+}
+
+/** Maximum number of relayed peers listed. In a large network, most peers are relayed. */
+const MAX_RELAYED_ROWS = 20;
+
+const arrow = (outbound: boolean): string => (outbound ? '->' : '<-');
+
+/**
+ * Returns the width of the address column. The minimum is 21, as in Weave Net 2, which fits any
+ * IPv4 address and port.
+ */
+const addressColumnWidth = (connections: readonly { readonly Address: string }[]): number =>
+  connections.reduce((width, { Address }) => Math.max(width, Address.length), 21);
+
+function connectionsPage(report: Report): string {
+  const connections = listOf(report.Router.Connections);
+  const width = addressColumnWidth(connections);
+  const rows = connections.map((connection, index) => {
+    const attributes = Object.entries(connection.Attrs ?? {})
+      .filter(([key]) => key !== 'name')
+      .sort(([a], [b]) => (a < b ? -1 : 1))
+      .map(([key, value]) => `${key}=${value}`)
+      .join(' ');
+    const { Address: address, State: state, Info: info } = connection;
+    const start = `${arrow(connection.Outbound)} ${address.padEnd(width)} ${state.padEnd(11)}`;
+    // `WeaveNet.Connections` has the same order as `Router.Connections`.
+    const extra = report.WeaveNet?.Connections[index];
+    const fault = extra?.FastdpFault ?? null;
+    const measured = roundTripText(extra?.RoundTrip ?? null);
+    const end = `${measured}${fault === null ? '' : ` (no fastdp: ${fault})`}`;
+    return `${start} ${info} ${attributes}${end}`;
+  });
+  return lines([...rows, ...relayedRows(report)]);
+}
+
+/** Returns the rows for reachable peers that have no direct control connection to this host. */
+function relayedRows({ Router: router, WeaveNet: own }: Report): string[] {
+  const isEstablished = (index: number): boolean =>
+    router.Connections?.[index]?.State === 'established';
+  const connected =
+    own && new Set(own.Connections.flatMap(({ Peer }, at) => (isEstablished(at) ? Peer : [])));
+  const relayed = listOf(router.UnicastRoutes).filter(
+    ({ Dest, Via }) => Dest !== router.Name && (Dest !== Via || connected?.has(Dest) === false),
+  );
+  if (relayed.length === 0) return [];
+  const nicknames = new Map(listOf(router.Peers).map(({ Name, NickName }) => [Name, NickName]));
+  const who = (name: string): string => `${name}(${nicknames.get(name) ?? ''})`;
+  const reasons = new Map(own?.RelayedPeers?.map(({ Peer, Reason }) => [Peer, `: ${Reason}`]));
+  const rows = relayed.slice(0, MAX_RELAYED_ROWS).map(({ Dest, Via }) => {
+    const how =
+      Dest === Via ? 'direct through NAT' : `relayed by ${who(Via)}${reasons.get(Dest) ?? ''}`;
+    return `   ${who(Dest).padEnd(37)} ${how}`;
+  });
+  const rest = relayed.length - rows.length;
+  return rest === 0 ? rows : [...rows, `   and ${rest} more relayed peers`];
+}
+
+/** Formats a measurement as ` rtt=0.31ms loss=0%`, or returns an empty string if there is none. */
+function roundTripText(roundTrip: ReportRoundTrip | null): string {
+  if (roundTrip === null) return '';
+  const { Milliseconds: ms, LossPercent: loss } = roundTrip;
+  return ` rtt=${ms === null ? 'unknown' : `${ms}ms`} loss=${loss}%`;
+}
+
+function peersPage(report: Report): string {
+  const peers = listOf(report.Router.Peers);
+  const width = Math.max(
+    ...peers.map(({ Connections }) => addressColumnWidth(listOf(Connections))),
+  );
+  const rows = peers.flatMap((peer) => [
+    `${peer.Name}(${peer.NickName})`,
+    ...listOf(peer.Connections).map((connection) => {
+      const who = `${connection.Name}(${connection.NickName})`.padEnd(37);
+      const state = connection.Established ? 'established' : 'pending';
+      return `   ${arrow(connection.Outbound)} ${connection.Address.padEnd(width)} ${who} ${state}`;
+    }),
+  ]);
+  return lines(rows);
+}
+
+/** Lists the members, with this host first and removed hosts last. */
+function membersPage({ Router: router, WeaveNet: extras }: Report): string | null {
+  const members = extras?.Members ?? null;
+  if (members === null) return null;
+  const nicknames = new Map(
+    [...members.Removed, ...members.Hosts].map(({ Peer, NickName }) => [Peer, NickName]),
+  );
+  const who = (peer: string): string => nicknames.get(peer) || peer;
+  const line = (
+    {
+      Peer,
+      NickName,
+      Fingerprint,
+    }: (typeof members.Removed)[number] | (typeof members.Hosts)[number],
+    text: string,
+  ): string =>
+    `${(NickName === '' ? Peer : `${Peer}(${NickName})`).padEnd(37)} ${Fingerprint} ${text}`;
+  const order = [...members.Hosts].sort(
+    (a, b) => Number(b.Peer === router.Name) - Number(a.Peer === router.Name),
+  );
+  return lines([
+    ...order.map((host) => {
+      const admission =
+        host.AdmittedBy === null
+          ? 'joined with the password'
+          : `admitted by ${who(host.AdmittedBy)}`;
+      const text = host.HasLeft ? `${admission}, has left` : admission;
+      return line(host, host.Peer === router.Name ? 'this host' : text);
+    }),
+    ...members.Removed.map((host) => {
+      // The peer name is in use again, by the readmitted host or by its replacement.
+      const isBack = members.Hosts.some(({ Peer }) => Peer === host.Peer);
+      return line(host, `${isBack ? 'former key, ' : ''}removed by ${who(host.RemovedBy)}`);
+    }),
+  ]);
+}
+
+/**
+ * Lists each multicast group with its local senders and its receivers, then the hosts that receive
+ * all groups.
+ */
+function multicastPage({ WeaveNet: extras }: Report): string {
+  return lines(
+    multicastRows(extras?.Multicast).flatMap(({ group, from, to }) => [
+      ...from.map((sender, index) => `${(index === 0 ? group : '').padEnd(16)} from  ${sender}`),
+      `${(from.length === 0 ? group : '').padEnd(16)} to    ${to.join('; ') || 'nobody'}`,
+    ]),
+  );
+}
+
+function dnsPage(report: Report): string | null {
+  const dns = report.DNS;
+  if (dns == null) return null;
+  const rows = liveEntries(dns).map((entry) => {
+    const domain = `.${dns.Domain}`;
+    const name = entry.Hostname.endsWith(domain)
+      ? entry.Hostname.slice(0, -domain.length)
+      : entry.Hostname;
+    const id = entry.ContainerID.slice(0, 12).padStart(12);
+    return `${name.padEnd(12)} ${entry.Address.padEnd(15)} ${id} ${entry.Origin}`;
+  });
+  return lines(rows);
+}
+
+/** Lists each peer that owns address ranges, with the local peer first. */
+function ipamPage(report: Report): string | null {
+  const ipam = report.IPAM;
+  if (ipam == null) return null;
+  const owners = new Map<string, { size: number; nickname: string; known: boolean }>();
+  for (const entry of listOf(ipam.Entries)) {
+    const owner = owners.get(entry.Peer) ?? {
+      size: 0,
+      nickname: entry.Nickname,
+      known: entry.IsKnownPeer,
+    };
+    owners.set(entry.Peer, { ...owner, size: owner.size + entry.Size });
+  }
+  const own = report.Router.Name;
+  const order = [...owners].sort(([a], [b]) => Number(b === own) - Number(a === own));
+  const rows = order.map(([peer, owner]) => {
+    const percent = ((100 * owner.size) / ipam.RangeNumIPs).toFixed(1).padStart(4, '0');
+    const known = owner.known ? '' : '- unreachable!';
+    const note = peer === own ? `(${ipam.ActiveIPs} active)` : known;
+    const who = `${peer}(${owner.nickname})`.padEnd(37);
+    return `${who} ${String(owner.size).padStart(8)} IPs (${percent}% of total) ${note}`;
+  });
+  return lines(rows);
+}

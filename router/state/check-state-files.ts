@@ -1,0 +1,76 @@
+/**
+ * Checks all state files before any of them is loaded. Files written by a newer version are left
+ * untouched.
+ *
+ * Anything but a regular file, such as a pipe or a device, could block the process or exhaust its
+ * memory. Container engines also create a directory when a mounted file is missing.
+ */
+import { closeSync, lstatSync, openSync, readSync, statSync } from 'node:fs';
+import { StateFile } from '../../api/host-resources.js';
+import { errorText, WeaveError } from '../../core/errors.js';
+import { checkStateVersion } from '../../core/io/durable-file.js';
+import { moveAside } from '../../core/io/move-aside.js';
+import type { Logger } from '../../core/log.js';
+
+/** The maximum file size, about ten times the state of a network with 10,000 hosts. */
+const MAX_BYTES = 256 * 1024 * 1024;
+
+/** Matches the schema version, which both snapshot and journal files have in their first line. */
+const VERSION = /"schema":(\d+)/;
+const FIRST_BYTES = 64;
+
+/**
+ * Checks the state files, and renames any that are unusable.
+ * @throws {WeaveError} `state-newer` if a newer version wrote a file, or `state-unreadable` if a
+ *   file is a dangling symlink or cannot be renamed.
+ */
+export function checkStateFiles(dbPrefix: string, log: Logger): void {
+  const files = Object.values(StateFile).map((name) => {
+    const path = `${dbPrefix}${name}`;
+    return { path, wrong: findProblem(path) };
+  });
+  for (const { path, wrong } of files)
+    if (wrong === null) checkStateVersion(path, readSchemaVersion(path));
+  let refusal: string | null = null;
+  for (const { path, wrong } of files) {
+    if (wrong === null) continue;
+    if (wrong === DANGLING_SYMLINK) {
+      refusal ??= `${path} ${wrong}; mount its file system, or remove the symlink to start without that state`;
+      continue;
+    }
+    try {
+      const kept = moveAside(path, 'unusable');
+      if (kept === null) refusal ??= `${path} ${wrong}; remove it`;
+      else log.warn('stored state is unusable; starting without it', { path, wrong, kept });
+    } catch (error) {
+      refusal ??= `${path} ${wrong}; remove it (${errorText(error)})`;
+    }
+  }
+  if (refusal !== null) throw new WeaveError('state-unreadable', refusal);
+}
+
+/** Returns a file's schema version, or 0 if the file is missing or has no version. */
+function readSchemaVersion(path: string): number {
+  const bytes = Buffer.alloc(FIRST_BYTES);
+  try {
+    const fd = openSync(path, 'r');
+    readSync(fd, bytes);
+    closeSync(fd);
+  } catch {}
+  return Number(VERSION.exec(bytes.toString('latin1'))?.[1] ?? 0);
+}
+
+const DANGLING_SYMLINK = 'is a symlink to a file that does not exist';
+
+function findProblem(path: string): string | null {
+  try {
+    const stat = statSync(path, { throwIfNoEntry: false });
+    if (stat === undefined) {
+      return lstatSync(path, { throwIfNoEntry: false }) === undefined ? null : DANGLING_SYMLINK;
+    }
+    if (!stat.isFile()) return 'is not a regular file';
+    return stat.size > MAX_BYTES ? `is larger than ${MAX_BYTES} bytes` : null;
+  } catch (error) {
+    return `can't be read (${errorText(error)})`;
+  }
+}

@@ -1,0 +1,27 @@
+/**
+ * Closes netfilter netlink sockets on the thread pool. Closing one blocks for an RCU grace period,
+ * about 10 ms, if rules were recently replaced. One grace period covers all earlier changes, so
+ * sockets are closed one at a time. Source: nft_rcv_nl_event in the kernel.
+ */
+import { declareCFunction } from '../libc.js';
+
+interface AsyncClose {
+  async(fd: number, done: () => void): void;
+}
+const close = declareCFunction<AsyncClose>('int close(int)');
+
+/** Descriptors waiting to be closed. BOUNDED by this process's open file limit. */
+const waiting: number[] = [];
+let isClosing = false;
+
+/** Queues a socket to be closed in the background. The caller must not use it afterwards. */
+export function closeInBackground(fd: number): void {
+  waiting.push(fd);
+  if (!isClosing) closeNext();
+}
+
+function closeNext(): void {
+  const fd = waiting.shift();
+  isClosing = fd !== undefined;
+  if (fd !== undefined) close.async(fd, closeNext);
+}

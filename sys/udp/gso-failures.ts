@@ -1,0 +1,52 @@
+/**
+ * Tracks destinations for which UDP GSO (UDP_SEGMENT) fails although single datagrams work, because
+ * the route or NIC cannot segment. GSO is disabled for such a destination and retried after a
+ * while, since routes can change.
+ */
+
+import type { Ip } from '../../core/ip.js';
+
+/** Number of recent GSO failures after which GSO is disabled for a destination. */
+const LIMIT = 4;
+const RETRY_MS = 60_000;
+/**
+ * Maximum number of destinations tracked. When the oldest is evicted, GSO is retried for it early.
+ */
+const MAX_DESTINATIONS = 64;
+
+interface Refusals {
+  count: number;
+  lastMs: number;
+}
+
+export class GsoFailureTracker {
+  /** Recent GSO failures by destination. BOUNDED by MAX_DESTINATIONS. */
+  readonly #destinations = new Map<Ip, Refusals>();
+
+  /** Whether any destination has a recorded failure. This is false on most hosts. */
+  get any(): boolean {
+    return this.#destinations.size > 0;
+  }
+
+  record(destIp: Ip, nowMs: number): void {
+    const known = this.#destinations.get(destIp);
+    const count = known === undefined || nowMs - known.lastMs >= RETRY_MS ? 0 : known.count;
+    // Reinsert the entry, so that the map stays ordered by most recent failure.
+    this.#destinations.delete(destIp);
+    this.#destinations.set(destIp, { count: count + 1, lastMs: nowMs });
+    if (this.#destinations.size <= MAX_DESTINATIONS) return;
+    for (const oldest of this.#destinations.keys()) {
+      this.#destinations.delete(oldest);
+      return;
+    }
+  }
+
+  /** Returns whether GSO is currently disabled for a destination. */
+  has(destIp: Ip, nowMs: number): boolean {
+    const known = this.#destinations.get(destIp);
+    if (known === undefined) return false;
+    if (nowMs - known.lastMs < RETRY_MS) return known.count >= LIMIT;
+    this.#destinations.delete(destIp);
+    return false;
+  }
+}

@@ -1,0 +1,201 @@
+/**
+ * Checks that a peer that stops, leaves or is removed is not reported as a failure on other hosts,
+ * and that it can rejoin.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { ByteWriter, utf8 } from '../../core/bytes.js';
+import type { GossipData } from '../../mesh/gossip-channel.js';
+import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/record.js';
+import type { ConnectionStatus } from '../../mesh/status.js';
+import { isConverged, isFullMesh } from './world/expect.js';
+import { forSeeds, type SeededRandom } from './world/seeded-random.js';
+import { SimNetwork } from './world/sim-network.js';
+import type { SimNode, SimNodeOptions } from './world/sim-node.js';
+
+const SECOND = 1_000;
+const MINUTE = 60 * SECOND;
+const HOUR = 60 * MINUTE;
+
+function mesh(
+  random: SeededRandom,
+  count: number,
+  options: Partial<SimNodeOptions> = {},
+): { network: SimNetwork; nodes: SimNode[] } {
+  const network = new SimNetwork(random);
+  const nodes = network.addNodes(count, options);
+  for (const node of nodes.slice(1)) node.connect([nodes[0] as SimNode]);
+  network.runUntil(() => isFullMesh(nodes) && isConverged(nodes), 2 * MINUTE, 'full mesh');
+  // Allow time for the neighbours to be saved. They are then remembered for a day.
+  network.run(MINUTE);
+  return { network, nodes };
+}
+
+/** Returns the connections that the other hosts report for the given host. */
+function seenOf(gone: SimNode, others: readonly SimNode[]): ConnectionStatus[] {
+  return others.flatMap((node) =>
+    node.status().connections.filter(({ address }) => address.startsWith(`${gone.ip}:`)),
+  );
+}
+
+const statesOf = (connections: readonly ConnectionStatus[]): string[] =>
+  [
+    ...new Set(
+      connections.map(({ state, lastError }) => (state === 'stopped' ? lastError?.code : 'fault')),
+    ),
+  ] as string[];
+
+function stop(node: SimNode, isPermanent = false): void {
+  if (isPermanent) node.mesh.leave();
+  node.input((nowMs) => node.mesh.stop(nowMs));
+}
+
+test('a cleanly stopped peer is redialled but not reported as failed for an hour', () => {
+  forSeeds(900, 4, (random) => {
+    const { network, nodes } = mesh(random, 5);
+    const [first, ...others] = nodes as [SimNode, ...SimNode[]];
+    stop(first);
+    network.run(30 * SECOND);
+    first.kill();
+    assert.deepEqual(statesOf(seenOf(first, others)), ['peer-stopped']);
+    assert.ok(others.every(({ mesh }) => mesh.isExpectedAbsent(first.name)));
+    const again = network.restart(first);
+    network.runUntil(() => isFullMesh([again, ...others]), 20 * SECOND, 'return');
+    // After the restart, the earlier clean stop no longer applies, so a crash counts as a failure.
+    network.run(MINUTE);
+    again.kill();
+    network.run(MINUTE);
+    assert.deepEqual(statesOf(seenOf(first, others)), ['fault']);
+  });
+  forSeeds(910, 1, (random) => {
+    const { network, nodes } = mesh(random, 3);
+    const [first, ...others] = nodes as [SimNode, ...SimNode[]];
+    stop(first);
+    network.run(HOUR + MINUTE);
+    assert.deepEqual(statesOf(seenOf(first, others)), ['fault']);
+  });
+});
+
+test('a peer can leave permanently right after a restart', () => {
+  forSeeds(905, 20, (random) => {
+    const { network, nodes } = mesh(random, 3);
+    const [first, ...others] = nodes.toReversed() as [SimNode, ...SimNode[]];
+    stop(first);
+    network.run(5 * SECOND);
+    first.kill();
+    const again = network.restart(first);
+    network.runUntil(() => isFullMesh([again, ...others]), 20 * SECOND, 'return');
+    network.run(random.below(3 * SECOND));
+    stop(again, true);
+    network.run(5 * SECOND);
+    again.kill();
+    network.run(5 * SECOND);
+    assert.deepEqual(seenOf(first, others), []);
+  });
+});
+
+test('a stopped peer that restarts with a different password is reported as failed', () => {
+  forSeeds(915, 2, (random) => {
+    const { network, nodes } = mesh(random, 3);
+    const [first, ...others] = nodes as [SimNode, ...SimNode[]];
+    stop(first);
+    network.run(5 * SECOND);
+    network.restart(first, { password: utf8('a password that the others lack') });
+    network.run(2 * MINUTE);
+    assert.deepEqual(statesOf(seenOf(first, others)), ['fault']);
+  });
+});
+
+test('a peer that left is redialled only if it is a configured target, and is not reported as failed', () => {
+  forSeeds(920, 4, (random) => {
+    const { network, nodes } = mesh(random, 5);
+    const [first, second, ...rest] = nodes as [SimNode, SimNode, ...SimNode[]];
+    stop(second, true);
+    network.run(30 * SECOND);
+    assert.deepEqual(seenOf(second, [first, ...rest]), []);
+    // The first host is a configured target of all the other hosts.
+    stop(first, true);
+    network.run(30 * SECOND);
+    assert.deepEqual(statesOf(seenOf(first, rest)), ['peer-left']);
+    assert.ok(rest.every(({ mesh }) => mesh.hasLeftPermanently(first.name)));
+  });
+});
+
+test('removing or forgetting a dead peer on one host stops all hosts from dialling it', () => {
+  forSeeds(930, 4, (random) => {
+    const { network, nodes } = mesh(random, 6);
+    const [dead, away, forgotten, ...rest] = nodes as [SimNode, SimNode, SimNode, ...SimNode[]];
+    for (const node of [dead, away, forgotten]) network.partition([node], nodes);
+    network.run(2 * MINUTE);
+    assert.deepEqual(statesOf(seenOf(dead, rest)), ['fault']);
+    const user = random.pick(rest);
+    user.input((nowMs) => assert.ok(user.mesh.removePeer(dead.name, nowMs)));
+    user.input((nowMs) => user.mesh.forget([forgotten.ip], nowMs));
+    // Wait for connection attempts in progress to time out.
+    network.run(40 * SECOND);
+    assert.deepEqual(seenOf(dead, rest), []);
+    assert.deepEqual(seenOf(forgotten, rest), []);
+    const gone = [dead, away, forgotten].map(({ name }) => user.mesh.hasLeftPermanently(name));
+    assert.deepEqual(gone, [true, false, false], 'who is only forgotten may come back');
+    for (const { targets } of rest) assert.deepEqual(targets, [], 'saved for the next start');
+    assert.equal(seenOf(away, rest).length, rest.length);
+    // A host that was partitioned during the removal learns of it when it reconnects.
+    network.heal();
+    dead.kill();
+    forgotten.kill();
+    network.runUntil(() => isFullMesh([away, ...rest]), 2 * MINUTE, 'return');
+    network.run(MINUTE);
+    assert.deepEqual(seenOf(dead, [away, ...rest]), []);
+    // A later `weave connect` overrides the removal.
+    const restarted = network.restart(dead);
+    user.connect([dead]);
+    const all = [away, ...rest, restarted];
+    network.runUntil(() => isFullMesh(all), 2 * MINUTE, 'a removed host joins again');
+  });
+});
+
+/**
+ * Has a random node forge records saying that every host has left. Returns the attacker and the
+ * other nodes.
+ */
+function forgeDepartures(random: SeededRandom, nodes: readonly SimNode[]): [SimNode, SimNode[]] {
+  const attacker = random.pick(nodes);
+  const hasLeft = 2;
+  const records = nodes.map(({ name: author, mesh }) => {
+    const content = new ByteWriter().u64be(mesh.topology.self.uid).u8(hasLeft).finish();
+    return {
+      origin: author,
+      recordType: HOST_RECORD_TYPE.host,
+      number: 0,
+      version: 1_000,
+      signature: null,
+      content,
+    };
+  });
+  const forgery: GossipData = { encode: () => encodeSignedRecords(records), merge: () => forgery };
+  attacker.input(() => attacker.mesh.registerChannel({ name: 'book' }).broadcast(forgery));
+  return [attacker, nodes.filter((node) => node !== attacker)];
+}
+
+test('a forged departure record does not mark a host as having left', () => {
+  forSeeds(940, 4, (random) => {
+    for (const hasKeys of [true, false]) {
+      const { network, nodes } = mesh(random, 5, hasKeys ? {} : { maxVersion: 2 });
+      const [attacker, victims] = forgeDepartures(random, nodes);
+      network.run(10 * SECOND);
+      const [first, second] = victims as [SimNode, SimNode];
+      // Without keys, the forged record is accepted until the victim sees it and overrides it.
+      assert.equal(first.mesh.peerState(second.name), 'here');
+      attacker.kill();
+      for (const node of victims) network.partition([node], victims);
+      network.run(3 * MINUTE);
+      assert.equal(first.mesh.peerState(second.name), 'missing');
+      assert.ok(
+        !first.mesh.hasLeftPermanently(second.name),
+        'nobody would remove it as one that left',
+      );
+      network.heal();
+      network.runUntil(() => isFullMesh(victims), 2 * MINUTE, 'return');
+    }
+  });
+});

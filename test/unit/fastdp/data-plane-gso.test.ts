@@ -1,0 +1,184 @@
+/** Tests GSO frames and partial checksums between data planes. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import fc from 'fast-check';
+import { PartialChecksum } from '../../../fastdp/packet/partial-checksum.js';
+import { DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
+import { MAC_B } from '../../sim/world/frames.js';
+import {
+  ALL_CIPHERS,
+  arp,
+  exchangeArp,
+  KEY,
+  NAME_A,
+  NAME_B,
+  NAME_C,
+  pair,
+} from '../../sim/world/two-planes.js';
+import {
+  buildGsoFrame,
+  buildIpFrame,
+  type GsoFrameSpec,
+  hexList,
+  pseudoHeaderSum,
+} from './io/offload/frames.js';
+
+/** Builds the expected segments of a GSO frame independently, with complete checksums. */
+function segmentsOf({ payload, segmentBytes, ...spec }: GsoFrameSpec): Uint8Array[] {
+  const out: Uint8Array[] = [];
+  for (let at = 0; at < payload.length; at += segmentBytes) {
+    const part = payload.subarray(at, at + segmentBytes);
+    const id = (0xfff0 + out.length) & 0xffff;
+    out.push(buildIpFrame({ ...spec, payload: part, sequence: 1 + at, id }).bytes);
+  }
+  return out;
+}
+
+const payloadOf = (bytes: number): Uint8Array =>
+  Uint8Array.from({ length: bytes }, (_, i) => (i * 31) >>> 3);
+
+function completed(frame: Uint8Array): Uint8Array {
+  const copy = frame.slice();
+  new PartialChecksum().complete(copy, 0, copy.length);
+  return copy;
+}
+
+test('a GSO frame arrives as correctly formed segments with every cipher', () => {
+  for (const cipher of ALL_CIPHERS) {
+    const here = pair(cipher);
+    exchangeArp(here);
+    const { network, a, b } = here;
+    const spec = fc.record({
+      udp: fc.boolean(),
+      ipv6: fc.boolean(),
+      fragmentable: fc.boolean(),
+      payload: fc.integer({ min: 1, max: 30_000 }).map(payloadOf),
+      segmentBytes: fc.integer({ min: 800, max: 1280 }),
+    });
+    fc.assert(
+      fc.property(spec, (shape) => {
+        b.tap.frames.length = 0;
+        // A small frame that is still waiting to be batched must be sent before the GSO frame.
+        const first = buildIpFrame({ ...shape, payload: payloadOf(100) }).bytes;
+        network.capture(a);
+        a.plane.handleFrame(first, 0, first.length, network.nowMs);
+        assert.ok(a.plane.handleGsoFrame(buildGsoFrame(shape), network.nowMs));
+        network.capture(a);
+        network.run(5);
+        const expected = [first, ...segmentsOf(shape)];
+        const isOpen = cipher === 'aes-256-gcm';
+        const frames = isOpen ? b.tap.frames.map(completed) : b.tap.frames;
+        assert.deepEqual(hexList(frames), hexList(expected));
+      }),
+      { numRuns: 60 },
+    );
+    const { framesSent, bytesSent } = a.plane.status(network.nowMs).traffic[0] ?? {};
+    const received = b.plane.status(network.nowMs).traffic[0];
+    assert.deepEqual([framesSent, bytesSent], [received?.framesReceived, received?.bytesReceived]);
+  }
+});
+
+test('a GSO frame with an unknown destination or an unusual segment size falls back to per-frame processing', () => {
+  const here = pair('aes-256-gcm');
+  const { network, a, b } = here;
+  const shape = { ipv6: false, payload: payloadOf(5000), segmentBytes: 1200 };
+  const take = (change: Partial<GsoFrameSpec> = {}): boolean =>
+    a.plane.handleGsoFrame(buildGsoFrame({ ...shape, ...change }), network.nowMs) > 0;
+  assert.equal(take(), false, 'an unknown destination');
+  exchangeArp(here);
+  assert.equal(take({ segmentBytes: 1450 }), false, 'segments above the path MTU');
+  assert.equal(take({ segmentBytes: 400 }), false, 'several fit one datagram');
+  assert.ok(take());
+  network.capture(a, arp(MAC_B));
+  network.run(3000);
+  assert.equal(b.tap.frames.length, 5);
+});
+
+test('completes partial checksums for a neighbour that does not support them', () => {
+  const network = new DataPlaneNetwork();
+  const [a, b, c] = [NAME_A, NAME_B, NAME_C].map((name) => network.addNode(name));
+  assert.ok(a !== undefined && b !== undefined && c !== undefined);
+  setRoutes(network, [
+    [a, b],
+    [b, c],
+  ]);
+  network.connect(a, b, KEY, 'aes-256-gcm');
+  network.connect(b, c, KEY, 'nacl');
+  network.run(400);
+  const [whole] = segmentsOf({ ipv6: false, payload: payloadOf(900), segmentBytes: 1200 });
+  assert.ok(whole !== undefined);
+  const open = whole.slice();
+  new DataView(open.buffer).setUint16(34 + 16, pseudoHeaderSum(open, 14, 34));
+  // The destination MAC is unknown, so the checksum is completed and the frame is flooded to both
+  // peers.
+  network.capture(a, open.slice());
+  network.run(5);
+  assert.deepEqual(hexList(b.tap.frames), hexList([whole]));
+  assert.deepEqual(hexList(c.tap.frames), hexList([whole]));
+  network.capture(c, arp(MAC_B));
+  network.run(5);
+  network.capture(a, open.slice());
+  network.run(5);
+  assert.deepEqual(hexList(c.tap.frames.slice(1)), hexList([whole]));
+});
+
+test('drops TCP GSO frames with segments under 48 bytes and rate-limits those with small segments', () => {
+  const here = pair('aes-256-gcm');
+  exchangeArp(here);
+  const { network, a, b } = here;
+  const take = (segmentBytes: number, payloadBytes: number): number => {
+    const shape = { ipv6: false, payload: payloadOf(payloadBytes), segmentBytes };
+    return a.plane.handleGsoFrame(buildGsoFrame(shape), network.nowMs);
+  };
+  for (const segmentBytes of [1, 47]) assert.equal(take(segmentBytes, 60_000), 1);
+  assert.equal(network.drops(a)['segments-too-small'], 2);
+  assert.equal(take(47, 47), 0, 'a single segment is cut from nothing');
+  // The rate limit allows a burst of ten frames of 1,000 segments each, then one such frame every
+  // 20 ms.
+  for (let i = 0; i < 10; i++) assert.equal(take(48, 48_000), 0);
+  assert.equal(take(48, 48_000), 1);
+  assert.equal(network.drops(a)['segment-flood'], 1);
+  assert.equal(take(1200, 48_000), 40, 'ordinary segments are not limited');
+  network.capture(a);
+  network.run(20);
+  assert.equal(take(48, 48_000), 0);
+  assert.equal(take(48, 48_000), 1);
+  assert.equal(b.tap.frames.length, 40);
+});
+
+test('accepts UDP GSO frames with tiny segments but limits the segment rate', () => {
+  const here = pair('aes-256-gcm');
+  exchangeArp(here);
+  const { network, a } = here;
+  const take = (segmentBytes: number, count: number): number => {
+    const shape = {
+      udp: true,
+      ipv6: false,
+      payload: payloadOf(segmentBytes * count),
+      segmentBytes,
+    };
+    return a.plane.handleGsoFrame(buildGsoFrame(shape), network.nowMs);
+  };
+  assert.equal(take(1, 64), 0, 'to be gathered in few datagrams');
+  assert.equal(take(1, 60_000), 1);
+  assert.equal(network.drops(a)['segment-flood'], 1);
+});
+
+test('completes a partial checksum before fragmenting the packet', () => {
+  const here = pair('aes-256-gcm', ({ underlay }) => {
+    underlay.dropsFragments = true;
+  });
+  exchangeArp(here);
+  const { network, a, b } = here;
+  const fragmentsOf = (frame: Uint8Array): string[] => {
+    network.capture(a, frame);
+    network.run(5);
+    return hexList(b.tap.frames.splice(0));
+  };
+  const whole = buildIpFrame({ payload: payloadOf(3000), fragmentable: true }).bytes;
+  const open = whole.slice();
+  new DataView(open.buffer).setUint16(34 + 16, pseudoHeaderSum(open, 14, 34));
+  const expected = fragmentsOf(whole);
+  assert.equal(expected.length, 3);
+  assert.deepEqual(fragmentsOf(open), expected);
+});

@@ -1,0 +1,90 @@
+/** Tests how the node pod asks containerd for its CNI directories. */
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:http2';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { type TestContext, test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import {
+  type CniDirectories,
+  findCniDirectories,
+} from '../../../../kubernetes/node/cni-directories.js';
+
+const SETTINGS = { PluginDirs: ['/usr/lib/cni'], PluginConfDir: '/etc/cni/net.d', Prefix: 'eth' };
+
+/**
+ * Simulates a node where a containerd shim is an ancestor of process 100, and returns the CNI
+ * directories found.
+ * @param cut The number of connections that the runtime closes without replying.
+ */
+async function find(
+  t: TestContext,
+  {
+    namespace = 'k8s.io',
+    settings = SETTINGS as object | null,
+    address = '/run/c.sock',
+    cut = 0,
+  } = {},
+): Promise<CniDirectories> {
+  const folder = mkdtempSync(join(tmpdir(), 'runtime-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const [proc, host] = [join(folder, 'proc'), join(folder, 'host')];
+  for (const path of ['usr/lib/cni', 'opt/cni/bin', 'etc/cni/net.d', 'run', 'var']) {
+    mkdirSync(join(host, path), { recursive: true });
+  }
+  // An absolute symlink on the host, which would resolve to the wrong directory inside a
+  // container.
+  symlinkSync('/run', join(host, 'var/run'));
+  const shim = ['/usr/bin/containerd-shim-runc-v2', '-namespace', namespace, '-id', 'a'];
+  for (const [pid, parent, words] of [
+    ['100', '90', ['node', 'weave-kube.js']],
+    ['90', '50', ['tini', '--', 'node']],
+    ['50', '1', [...shim, '-address', address]],
+  ] as const) {
+    mkdirSync(join(proc, pid), { recursive: true });
+    writeFileSync(join(proc, pid, 'cmdline'), `${words.join('\0')}\0`);
+    writeFileSync(join(proc, pid, 'stat'), `${pid} (a) b) S ${parent} ${pid} 0`);
+  }
+  symlinkSync('100', join(proc, 'self'));
+  symlinkSync(host, join(proc, '50/root'));
+  const server = createServer((request, response) => {
+    assert.equal(request.url, '/runtime.v1.RuntimeService/Status');
+    response.setHeader('content-type', 'application/grpc');
+    const info = settings === null ? '' : `cniconfig\u0012${JSON.stringify(settings)}`;
+    const prefix = Buffer.alloc(5);
+    prefix.writeUInt32BE(Buffer.byteLength(info), 1);
+    response.end(Buffer.concat([prefix, Buffer.from(info)]));
+  });
+  let calls = 0;
+  server.on('session', (session) => ++calls <= cut && session.destroy());
+  await new Promise<void>((resolve) => server.listen(join(host, 'run/c.sock'), resolve));
+  t.after(() => server.close());
+  const mounted = { plugins: join(folder, 'bin'), configurations: join(folder, 'net.d') };
+  symlinkSync(join(host, 'opt/cni/bin'), mounted.plugins);
+  symlinkSync(join(host, 'etc/cni/net.d'), mounted.configurations);
+  const found = await findCniDirectories(mounted, proc, silentLogger, async () => {});
+  const nameOf = (path: string): string => path.slice(folder.length);
+  return { plugins: nameOf(found.plugins), configurations: nameOf(found.configurations) };
+}
+
+const MOUNTED = { plugins: '/bin', configurations: '/net.d' };
+
+test('uses the CNI directories that containerd reports, as on Debian and MicroK8s', async (t) => {
+  const plugins = '/proc/50/root/usr/lib/cni';
+  assert.deepEqual(await find(t), { ...MOUNTED, plugins });
+  assert.deepEqual(await find(t, { address: '/var/run/c.sock' }), { ...MOUNTED, plugins });
+  assert.deepEqual(await find(t, { cut: 3 }), { ...MOUNTED, plugins }, 'it starts again');
+  const settings = { ...SETTINGS, PluginConfDir: '/var/snap/microk8s/current/args/cni-network' };
+  const configurations = `/proc/50/root${settings.PluginConfDir}`;
+  assert.deepEqual(await find(t, { settings }), { plugins, configurations });
+});
+
+test('uses the mounted CNI directories if the runtime lists them or reports no settings', async (t) => {
+  const settings = { ...SETTINGS, PluginDirs: ['/usr/lib/cni', '/opt/cni/bin'] };
+  assert.deepEqual(await find(t, { settings }), MOUNTED);
+  assert.deepEqual(await find(t, { settings: null }), MOUNTED);
+  // containerd's CNI settings do not apply when Docker is the runtime.
+  assert.deepEqual(await find(t, { namespace: 'moby' }), MOUNTED);
+  assert.deepEqual(await find(t, { address: '/run/nobody.sock' }), MOUNTED);
+});

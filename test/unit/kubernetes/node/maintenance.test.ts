@@ -1,0 +1,149 @@
+/** Tests the periodic checks that repair a node after other software has changed it. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { silentLogger } from '../../../../core/log.js';
+import {
+  NodeMaintenance,
+  type NodeMaintenanceDeps,
+} from '../../../../kubernetes/node/maintenance.js';
+import type { NodeState } from '../../../../kubernetes/node/node-list.js';
+import { newHealth } from '../../../support/env.js';
+
+const FORMER = '10.40.0.0/12';
+const NOW = '10.50.0.1/16';
+const HEALTHY: NodeState = {
+  families: [4],
+  isReady: true,
+  networkUnavailableReason: null,
+  runtimeError: null,
+  internal: [],
+  bridgeAddress: '10.50.0.1',
+  podCidrs: [],
+};
+
+class FakeNode {
+  missing: string[] = [];
+  restored = 0;
+  isReadOnly = false;
+  overruled: string | null = null;
+  invalid: string | null = null;
+  noted: readonly string[] = [NOW];
+  isReady = true;
+  workloads: readonly string[] = [];
+  readonly hidden: string[] = [];
+  object: NodeState | undefined = HEALTHY;
+  readonly announced: string[] = [];
+  readonly board = newHealth();
+  readonly upkeep: NodeMaintenance;
+
+  constructor() {
+    const deps: NodeMaintenanceDeps = {
+      host: {
+        missing: async () => this.missing,
+        restore: async () => {
+          if (this.isReadOnly) throw new Error('EROFS');
+          this.restored += 1;
+          this.missing = [];
+        },
+        overruled: async () => this.overruled,
+        invalidConfig: async () => this.invalid,
+        bridgeAddresses: async () => this.noted,
+        noteBridgeAddresses: async (addresses) => {
+          if (this.isReadOnly) throw new Error('EROFS');
+          this.noted = addresses;
+        },
+      },
+      router: {
+        notReadyReason: async () => (this.isReady ? null : 'no connection'),
+        workloadAddresses: async () => this.workloads,
+        hide: async (cidr) => void this.hidden.push(cidr),
+      },
+      cluster: {
+        node: () => this.object,
+        networkAvailable: async (address) => {
+          this.announced.push(address);
+          this.object = HEALTHY;
+        },
+      },
+      exposed: [NOW],
+      env: { health: this.board, log: silentLogger },
+    };
+    this.upkeep = new NodeMaintenance(deps);
+  }
+
+  /** Runs every periodic check once and returns the current warnings. */
+  async look(): Promise<string> {
+    for (const check of Object.values(this.upkeep.checks)) await check().catch(() => {});
+    return this.board.all.join();
+  }
+}
+
+test('restores deleted CNI files, but waits while more files are still being deleted', async () => {
+  const node = new FakeNode();
+  node.missing = ['weave-net'];
+  await node.look();
+  node.missing = ['weave-net', 'weave-ipam'];
+  await node.look();
+  assert.equal(node.restored, 0);
+  await node.look();
+  assert.equal(node.restored, 1);
+  node.isReadOnly = true;
+  node.missing = ['weave-net'];
+  await node.look();
+  assert.match(await node.look(), /will not use Weave Net: failed to restore .*: EROFS$/);
+});
+
+test("shows a warning while another network's CNI configuration takes precedence", async () => {
+  const node = new FakeNode();
+  node.overruled = 'the container runtime uses 10-flannel.conflist';
+  assert.equal(await node.look(), `new pods will not use Weave Net: ${node.overruled}`);
+  node.overruled = null;
+  assert.equal(await node.look(), '');
+});
+
+test('suggests a fix that matches the cause when the runtime reports an uninitialised network', async () => {
+  const node = new FakeNode();
+  node.object = { ...HEALTHY, runtimeError: 'cni plugin not initialized' };
+  assert.equal(await node.look(), '', 'it may just have started');
+  assert.match(await node.look(), /pods cannot start.*restart the runtime/);
+  node.invalid = '05-old.conf';
+  assert.match(await node.look(), /remove the invalid file 05-old\.conf/);
+  node.object = HEALTHY;
+  assert.equal(await node.look(), '');
+});
+
+test('clears the NetworkUnavailable condition once the router is ready', async () => {
+  const node = new FakeNode();
+  await node.look();
+  assert.deepEqual(node.announced, []);
+  node.object = { ...HEALTHY, networkUnavailableReason: 'NoRouteCreated' };
+  node.isReady = false;
+  await node.look();
+  assert.deepEqual(node.announced, [], 'not while it is true');
+  node.isReady = true;
+  await node.look();
+  assert.deepEqual(node.announced, ['10.50.0.1']);
+  // The Node object was deleted and recreated.
+  node.object = { ...HEALTHY, bridgeAddress: null };
+  await node.look();
+  assert.equal(node.announced.length, 2);
+  node.object = undefined;
+  await node.look();
+  assert.equal(node.announced.length, 2);
+});
+
+test('removes the previous bridge address only after the last pod in its subnet is gone', async () => {
+  const node = new FakeNode();
+  node.noted = [FORMER];
+  node.workloads = ['10.40.0.7/12', '10.50.0.2/16'];
+  node.isReadOnly = true;
+  await node.look();
+  node.isReadOnly = false;
+  await node.look();
+  assert.deepEqual(node.noted, [NOW, FORMER]);
+  assert.deepEqual(node.hidden, []);
+  node.workloads = ['10.50.0.2/16'];
+  await node.look();
+  assert.deepEqual(node.hidden, [FORMER]);
+  assert.deepEqual(node.noted, [NOW]);
+});

@@ -1,0 +1,97 @@
+/**
+ * Tests the handshake probe, which checks whether a router would accept a connection without
+ * starting a session.
+ */
+import assert from 'node:assert/strict';
+import { type AddressInfo, createServer } from 'node:net';
+import { type TestContext, test } from 'node:test';
+import { utf8 } from '../../../../core/bytes.js';
+import { parsePeerName } from '../../../../core/peer-name.js';
+import {
+  type HandshakeProbeOptions,
+  type HandshakeProbeResult,
+  probeHandshake,
+} from '../../../../mesh/io/handshake-probe.js';
+import { systemRandom } from '../../../../sys/random.js';
+import { ConnectionRig } from '../../../sim/world/connection-rig.js';
+import { networkPassword } from '../../../support/members.js';
+
+const CORRECT_PASSWORD = utf8('open sesame');
+const OPTIONS: HandshakeProbeOptions = {
+  password: networkPassword(CORRECT_PASSWORD),
+  ciphers: ['nacl'],
+  addresses: [],
+  minVersion: 1,
+  maxVersion: 3,
+  extraFeatures: {},
+};
+
+async function call(
+  t: TestContext,
+  called: { readonly password: Uint8Array | null; readonly maxVersion: 2 | 3 },
+  own: Partial<HandshakeProbeOptions>,
+): Promise<{ readonly answer: HandshakeProbeResult; readonly rigs: readonly ConnectionRig[] }> {
+  const rigs: ConnectionRig[] = [];
+  const server = createServer((socket) => {
+    const options = { ...called, outbound: false, autoAdmit: false, random: systemRandom };
+    const rig = new ConnectionRig(options).start();
+    rigs.push(rig);
+    const flush = (): void => {
+      for (const bytes of rig.writes.splice(0)) socket.write(bytes);
+    };
+    flush();
+    socket.on('data', (chunk) => {
+      rig.feed(chunk);
+      flush();
+    });
+  });
+  t.after(() => server.close());
+  await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
+  const address = `127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const answer = await probeHandshake(address, { ...OPTIONS, ...own }, { random: systemRandom });
+  await new Promise<void>((resolve) => server.close(() => resolve()));
+  return { answer, rigs };
+}
+
+test('a v3 peer accepts a handshake probe without starting a session', async (t) => {
+  const { answer, rigs } = await call(t, { password: CORRECT_PASSWORD, maxVersion: 3 }, {});
+  assert.deepEqual(answer, { type: 'accepted' });
+  assert.equal(rigs[0]?.reason?.code, 'trial');
+  assert.equal(rigs[0]?.introduction, null);
+});
+
+for (const [name, password] of [
+  ['with a password', CORRECT_PASSWORD],
+  ['without a password', null],
+] as const) {
+  test(`a legacy peer sees a handshake probe as a connection from itself (${name})`, async (t) => {
+    const own = { password: password && networkPassword(password) };
+    const { answer, rigs } = await call(t, { password, maxVersion: 2 }, own);
+    assert.deepEqual(answer, { type: 'accepted' });
+    const heard = rigs[0]?.introduction;
+    assert.equal(heard?.name, parsePeerName('82:00:00:00:00:01'));
+    assert.equal(heard?.uid, 11n);
+  });
+}
+
+test('a rejected handshake probe reports the password or cipher mismatch', async (t) => {
+  for (const [password, own, maxVersion, reason] of [
+    [CORRECT_PASSWORD, utf8('other'), 3, /do the passwords of both ends differ/],
+    [CORRECT_PASSWORD, utf8('other'), 2, /do the passwords of both ends differ/],
+    [CORRECT_PASSWORD, null, 2, /no password specified/],
+    [null, CORRECT_PASSWORD, 2, /password specified, but peer/],
+  ] as const) {
+    const called = { password, maxVersion };
+    const { answer } = await call(t, called, { password: own && networkPassword(own) });
+    assert.equal(answer.type, 'refused');
+    assert.match(answer.type === 'refused' ? answer.reason : '', reason);
+  }
+  const called = { password: CORRECT_PASSWORD, maxVersion: 3 } as const;
+  const { answer } = await call(t, called, { ciphers: ['aes-256-gcm'] });
+  assert.match(answer.type === 'refused' ? answer.reason : '', /no cipher in common/);
+});
+
+test('a handshake probe to a closed port returns `silent`', async () => {
+  const answer = await probeHandshake('127.0.0.1:1', OPTIONS, { random: systemRandom });
+  assert.deepEqual(answer, { type: 'silent' });
+});

@@ -1,0 +1,313 @@
+/** Tests the replicated record store, in which only a record's origin host may publish it. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { fromUtf8, toHex, utf8 } from '../../../../core/bytes.js';
+import { HostKey } from '../../../../core/crypto/host-key.js';
+import { DecodeError } from '../../../../core/errors.js';
+import { type PeerName, parsePeerName } from '../../../../core/peer-name.js';
+import type { GossipData } from '../../../../mesh/gossip-channel.js';
+import {
+  decodeSignedRecords,
+  encodeSignedRecords,
+  type SignedRecord,
+  signRecord,
+} from '../../../../mesh/records/record.js';
+import { RecordStore } from '../../../../mesh/records/record-store.js';
+
+const [ALICE, BOB, MALLORY] = [11, 12, 13] as [PeerName, PeerName, PeerName];
+const WORDS = 9;
+const keyFor = (name: PeerName): HostKey => new HostKey(new Uint8Array(32).fill(name));
+
+/** Shared test state: the clocks, the host keys and the set of hosts in the topology. */
+class SharedState {
+  nowMs = 1000;
+  wallMs = 1_700_000_000_000;
+  readonly keys = new Map([ALICE, BOB, MALLORY].map((name) => [name, keyFor(name)]));
+  readonly present = new Set([ALICE, BOB, MALLORY]);
+  hasKeys = true;
+}
+
+class Host {
+  readonly book: RecordStore;
+  readonly counts: string[] = [];
+  sent: Uint8Array[] = [];
+  readonly #world: SharedState;
+  readonly #words = new Map<PeerName, readonly string[]>();
+
+  constructor(world: SharedState, self: PeerName) {
+    this.#world = world;
+    const keyOf = (name: PeerName) => world.keys.get(name)?.publicKey ?? null;
+    this.book = new RecordStore({
+      self,
+      nowMs: () => world.nowMs,
+      wallMs: () => world.wallMs,
+      keys: world.hasKeys ? { hostKey: keyFor(self), keyOf } : null,
+      isPresent: (name) => world.present.has(name),
+      count: (event) => this.counts.push(event),
+    });
+    this.book.subscribe(WORDS, {
+      decode: (content) => {
+        const text = fromUtf8(content);
+        if (text === 'poison') throw new DecodeError('poison', 'not a word');
+        return text;
+      },
+      onRecords: (author, words) => void this.#words.set(author, words),
+    });
+    const send = (data: GossipData): void => void this.sent.push(...data.encode());
+    this.book.sender = { unicast: () => true, broadcast: send, neighbours: send };
+  }
+
+  write(text: string, number = 0, subject = WORDS): void {
+    this.book.publish(subject, number, utf8(text));
+  }
+
+  receive(...payloads: readonly Uint8Array[]): void {
+    for (const one of payloads) this.book.onGossip(one, MALLORY, this.#world.nowMs);
+  }
+
+  state(): Uint8Array[] {
+    return [...(this.book.completeState()?.encode() ?? [])];
+  }
+
+  pages(): SignedRecord[] {
+    return this.state().flatMap(decodeSignedRecords);
+  }
+
+  of(author: PeerName): string {
+    return (this.#words.get(author) ?? []).join(' ');
+  }
+
+  /** Notifies the store that hosts or keys have changed, then advances the clock by `ms`. */
+  pass(ms: number): void {
+    this.book.reviewSoon();
+    const endMs = this.#world.nowMs + ms;
+    for (let next = this.book.nextTimeout(); next !== null && next.atMs <= endMs; ) {
+      this.#world.nowMs = Math.max(this.#world.nowMs, next.atMs);
+      this.book.handleTimeout(this.#world.nowMs);
+      next = this.book.nextTimeout();
+    }
+    this.#world.nowMs = endMs;
+  }
+}
+
+const hosts = (world = new SharedState()): [Host, Host, SharedState] => [
+  new Host(world, ALICE),
+  new Host(world, BOB),
+  world,
+];
+
+test('the record encoding and signature match an independent Python implementation', () => {
+  const author = parsePeerName('0a:00:00:00:00:01');
+  const page = { origin: author, recordType: 9, number: 7, version: 9, content: utf8('page') };
+  const key = new HostKey(Uint8Array.from({ length: 32 }, (_, at) => at));
+  const signature = signRecord(key, page);
+  const signed =
+    '08accfae92fa0f9398e44c3b9c957a2c048e60ace5ec69310897acfa8bfb95f2' +
+    '0c4adbc6c042e718b553a43dd1eafd5cae233abbf91d924c3d8c4a5e8e765f06';
+  assert.equal(toHex(signature), signed);
+  const [payload] = [...encodeSignedRecords([{ ...page, signature }])] as [Uint8Array];
+  assert.equal(toHex(payload), `0a0000000001090007${'0'.repeat(11)}940${signed}000470616765`);
+});
+
+test('the highest version of a record wins regardless of arrival order', () => {
+  const [alice, bob] = hosts();
+  alice.write('old');
+  alice.write('second', 1);
+  alice.write('new');
+  bob.receive(...[...alice.sent].reverse());
+  assert.equal(bob.of(ALICE), 'second new');
+  assert.deepEqual(bob.book.parts.digests(), alice.book.parts.digests());
+  // Relaying a stale broadcast forwards the newest version known locally.
+  const relayed = bob.book.onGossipBroadcast(alice.sent[0] as Uint8Array, ALICE, 0);
+  assert.deepEqual([...(relayed?.encode() ?? [])], [alice.sent[2]]);
+  alice.write('', 1);
+  bob.receive(...alice.sent);
+  assert.equal(bob.of(ALICE), 'new');
+});
+
+test('rejects records that are not signed by their origin', () => {
+  const [alice, bob] = hosts();
+  alice.write('true');
+  bob.receive(...alice.sent);
+  const [own] = alice.pages() as [SignedRecord];
+  const later = { ...own, version: own.version + 1 };
+  const forgeries: SignedRecord[] = [
+    later,
+    { ...later, signature: null },
+    { ...later, signature: signRecord(keyFor(MALLORY), later) },
+    { ...later, origin: BOB },
+  ];
+  bob.receive(...encodeSignedRecords(forgeries));
+  assert.equal(bob.of(ALICE), 'true');
+  assert.deepEqual(bob.counts, Array(4).fill('records-forged'));
+  assert.equal(bob.pages().length, 1);
+});
+
+test("a record takes effect only while its origin's key is known and the origin is in the topology", () => {
+  const [alice, bob, world] = hosts();
+  alice.write('web');
+  world.keys.delete(ALICE);
+  world.present.delete(ALICE);
+  bob.receive(...alice.sent);
+  world.present.add(ALICE);
+  bob.pass(500);
+  assert.equal(bob.of(ALICE), '');
+  world.keys.set(ALICE, keyFor(ALICE));
+  bob.pass(500);
+  assert.equal(bob.of(ALICE), 'web');
+  assert.deepEqual(bob.sent, alice.sent, 'and is passed on');
+
+  world.present.delete(ALICE);
+  bob.pass(4_000);
+  assert.equal(bob.of(ALICE), 'web', 'a link may flap');
+  bob.pass(1_500);
+  assert.equal(bob.of(ALICE), '');
+  world.present.add(ALICE);
+  bob.pass(500);
+  assert.equal(bob.of(ALICE), 'web', 'back without another word');
+  world.present.delete(ALICE);
+  bob.pass(40_000);
+  assert.equal(bob.pages().length, 0);
+  assert.equal(bob.book.nextTimeout(), null);
+});
+
+test("a record is valid only while the key that signed it is the origin's current key", () => {
+  const [alice, bob, world] = hosts();
+  alice.write('mine');
+  const [own] = alice.pages() as [SignedRecord];
+  const forged = { ...own, version: 2 ** 48 - 1, content: utf8('stolen') };
+  const signed = { ...forged, signature: signRecord(keyFor(MALLORY), forged) };
+  world.present.delete(ALICE);
+  bob.receive(...encodeSignedRecords([signed]), ...alice.sent);
+  world.present.add(ALICE);
+  bob.pass(500);
+  assert.equal(bob.of(ALICE), 'mine', 'a higher version that waits keeps out no other one');
+  world.keys.set(ALICE, keyFor(MALLORY));
+  bob.pass(500);
+  bob.receive(...encodeSignedRecords([signed]));
+  assert.equal(bob.of(ALICE), 'stolen');
+  world.keys.set(ALICE, keyFor(ALICE));
+  bob.pass(500);
+  assert.equal(bob.of(ALICE), '');
+  bob.receive(...alice.state());
+  assert.equal(bob.of(ALICE), 'mine');
+});
+
+test('a restarted host supersedes its old records, even if its clock was previously ahead', () => {
+  for (const aheadMs of [0, 365 * 86_400_000]) {
+    const world = new SharedState();
+    world.wallMs += aheadMs;
+    const [first, bob] = hosts(world);
+    first.write('old', 0);
+    first.write('older', 1);
+    bob.receive(...first.sent);
+    world.wallMs -= aheadMs - 5_000;
+    const second = new Host(world, ALICE);
+    second.write('new');
+    second.receive(...bob.state());
+    bob.receive(...second.state());
+    assert.equal(bob.of(ALICE), 'new');
+    assert.deepEqual(bob.book.parts.digests(), second.book.parts.digests());
+  }
+});
+
+test('all hosts pick the same winner when two different records have the same version', () => {
+  const [first, bob, world] = hosts();
+  const carol = new Host(world, MALLORY);
+  const again = new Host(world, ALICE);
+  first.write('one');
+  again.write('two');
+  bob.receive(...first.sent, ...again.sent);
+  carol.receive(...again.sent, ...first.sent);
+  assert.equal(bob.of(ALICE), carol.of(ALICE));
+});
+
+test("persistent records outlive their origin's absence for as long as it remains a member", () => {
+  const [alice, bob, world] = hosts();
+  const LASTING = 200;
+  alice.write('I run', 0, LASTING);
+  alice.write('web');
+  world.present.delete(ALICE);
+  bob.receive(...alice.sent);
+  bob.pass(40_000);
+  assert.deepEqual(
+    bob.pages().map(({ recordType: subject }) => subject),
+    [LASTING],
+  );
+  // The origin returns without its saved state and adopts its persistent record from a peer.
+  const again = new Host(world, ALICE);
+  again.receive(...bob.state());
+  assert.equal(fromUtf8(again.pages()[0]?.content ?? new Uint8Array(0)), 'I run');
+  world.keys.delete(ALICE);
+  bob.pass(40_000);
+  assert.equal(bob.pages().length, 0);
+});
+
+test('without a password, a persistent record expires after a week', () => {
+  const world = new SharedState();
+  world.hasKeys = false;
+  const [alice, bob] = hosts(world);
+  alice.write('I run', 0, 200);
+  world.present.delete(ALICE);
+  bob.receive(...alice.sent);
+  assert.equal(bob.pages().length, 1);
+  world.wallMs += 8 * 86_400_000;
+  bob.pass(6_000);
+  bob.receive(...alice.sent);
+  bob.pass(40_000);
+  assert.equal(bob.pages().length, 0);
+});
+
+test('stores records of unknown types and records that fail to decode', () => {
+  const [alice, bob] = hosts();
+  alice.write('from the future', 0, 77);
+  alice.write('poison');
+  bob.receive(...alice.sent);
+  assert.deepEqual(bob.pages(), alice.pages());
+  assert.equal(bob.of(ALICE), '');
+  assert.deepEqual(bob.counts, ['records-unreadable']);
+});
+
+test('without a password, records are unsigned and a forged maximum version does not block the origin', () => {
+  const world = new SharedState();
+  world.hasKeys = false;
+  const [alice, bob] = hosts(world);
+  alice.write('web');
+  assert.equal(alice.pages()[0]?.signature, null);
+  const [own] = alice.pages() as [SignedRecord];
+  alice.receive(...encodeSignedRecords([{ ...own, version: 2 ** 48 - 1, content: utf8('lie') }]));
+  alice.write('web');
+  bob.receive(...alice.state());
+  assert.equal(bob.of(ALICE), 'web');
+});
+
+test('signature checks are rate-limited per neighbour, and deferred records are processed later', () => {
+  const [alice, bob, world] = hosts();
+  alice.write('first');
+  const [own] = alice.pages() as [SignedRecord];
+  for (let i = 0; i < 1_000; i++)
+    bob.receive(...encodeSignedRecords([{ ...own, version: own.version + 9 }]));
+  bob.receive(...alice.sent);
+  assert.equal(bob.of(ALICE), '');
+  world.nowMs += 100;
+  bob.pass(1_000);
+  assert.equal(bob.of(ALICE), 'first');
+});
+
+test('drops all records of an origin that exceeds its storage quota', () => {
+  const [alice, bob, world] = hosts();
+  const text = 'x'.repeat(32 * 1024);
+  for (let number = 0; number < 520; number++) alice.write(text, number);
+  for (const payload of alice.sent) {
+    world.nowMs += 1;
+    bob.receive(payload);
+  }
+  assert.equal(bob.pages().length, 0);
+  assert.deepEqual(bob.counts, ['records-too-many']);
+  const many = Array.from({ length: 33 }, () => alice.pages()[0] as SignedRecord);
+  const [full, rest] = [...encodeSignedRecords(many)] as [Uint8Array, Uint8Array];
+  assert.throws(
+    () => decodeSignedRecords(Buffer.concat([full, rest])),
+    /too many records, or a record is too large/,
+  );
+});

@@ -1,0 +1,65 @@
+/**
+ * Tests the multicast subscription records of hosts. A record is valid only for the run that
+ * published it, and a host without a valid record receives all groups.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { type MulticastGroup, readGroup } from '../../../core/multicast-group.js';
+import type { PeerName } from '../../../core/peer-name.js';
+import type { RecordSubscriber } from '../../../mesh/records/record.js';
+import {
+  decodeGroupRecord,
+  encodeGroupRecord,
+  type GroupSubscription,
+  GroupSubscriptions,
+} from '../../../multicast/group-subscriptions.js';
+
+const B = 2 as PeerName;
+const G = readGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
+const G6 = readGroup(Uint8Array.of(0xff, 0x15, ...Array(14).fill(7)), 0, 6);
+
+test("a subscription record applies only while its UID matches the host's UID in the topology", () => {
+  let uid: bigint | null = 20n;
+  let reader = null as RecordSubscriber<unknown> | null;
+  const records = {
+    publish: () => {},
+    subscribe: (_subject: number, one: unknown): void => {
+      reader = one as RecordSubscriber<unknown>;
+    },
+  };
+  const needs = new GroupSubscriptions({ records, uidOf: () => uid });
+  const changes: (GroupSubscription | null)[] = [];
+  needs.onNeeds = (_host, now) => changes.push(now);
+  reader?.onRecords(B, [{ uid: 20n, needs: new Set([G]) }]);
+  uid = 21n;
+  needs.handlePeersChanged();
+  reader?.onRecords(B, [{ uid: 21n, needs: new Set([G6]) }]);
+  needs.handlePeersChanged();
+  uid = null;
+  needs.handlePeersChanged();
+  reader?.onRecords(B, []);
+  assert.deepEqual(changes, [new Set([G]), null, new Set([G6]), null]);
+});
+
+test('subscription records survive a round trip, and oversized or malformed ones are rejected', () => {
+  const all: readonly GroupSubscription[] = [new Set(), new Set([G]), new Set([G, G6]), 'why not'];
+  const encode = (needs: GroupSubscription): Uint8Array => encodeGroupRecord({ uid: 5n, needs });
+  for (const needs of all) assert.deepEqual(decodeGroupRecord(encode(needs)), { uid: 5n, needs });
+  assert.equal(encode(new Set([G])).length, 15);
+  const many = Array.from({ length: 1_025 }, (_, i) =>
+    String.fromCharCode(239, i >> 8, i & 255, 1),
+  );
+  assert.throws(
+    () => decodeGroupRecord(encode(new Set(many as MulticastGroup[]))),
+    /more than 1024 multicast groups/,
+  );
+  for (const rest of [
+    [9, 1],
+    [0, 1],
+  ]) {
+    assert.throws(
+      () => decodeGroupRecord(Uint8Array.of(...Array(8).fill(0), 0, 0, ...rest)),
+      /expected/,
+    );
+  }
+});

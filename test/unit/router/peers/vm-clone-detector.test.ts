@@ -1,0 +1,110 @@
+/**
+ * Tests that a running VM detects being cloned or restored from a snapshot, exactly once per event.
+ */
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { VmCloneDetector } from '../../../../router/peers/vm-clone-detector.js';
+import { testEnv } from '../../../support/env.js';
+
+const NOTICE = 'random: crng reseeded due to virtual machine fork';
+const HOUR = 3_600_000;
+/** Number of polls per step, enough for the hardware clock to be read once. */
+const ROUNDS = 4;
+
+function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
+  const machine = { nowMs: 1_000, wallMs: 1.7e12, hardwareMs: 1.7e12, texts: [] as string[] };
+  let copies = 0;
+  const clock = { nowMs: () => machine.nowMs, wallMs: () => machine.wallMs };
+  const watch = new VmCloneDetector(
+    { env: testEnv({ clock }), onCloned: () => void copies++ },
+    {
+      openLog: () => {
+        if (!has.log) throw new Error('EPERM');
+        return { next: () => machine.texts.shift() ?? null, close: () => {} };
+      },
+      hardwareMs: () => {
+        if (!has.hardware) throw new Error('ENOENT');
+        return Math.floor(machine.hardwareMs / 1_000) * 1_000;
+      },
+    },
+  );
+  watch.start();
+  /**
+   * Advances time, jumps the clocks forward by the milliseconds in `ahead`, and returns the number
+   * of clones detected.
+   */
+  const poll = (ahead: { readonly wall?: number; readonly hardware?: number } = {}): number => {
+    const before = copies;
+    machine.wallMs += ahead.wall ?? 0;
+    machine.hardwareMs += ahead.hardware ?? 0;
+    for (let round = 0; round < ROUNDS; round++) {
+      for (const name of ['nowMs', 'wallMs', 'hardwareMs'] as const) machine[name] += 500;
+      watch.poll();
+    }
+    return copies - before;
+  };
+  return { machine, watch, poll };
+}
+
+test('detects a VM clone from the kernel log and does not count the later clock jumps again', () => {
+  const { machine, watch, poll } = watched({ log: true, hardware: true });
+  machine.texts.push('eth0: link is up', NOTICE, 'eth0: link is down');
+  assert.equal(poll(), 1);
+  assert.equal(poll({ hardware: HOUR }), 0);
+  assert.equal(poll({ wall: HOUR }), 0, 'the guest agent sets the clock');
+  machine.texts.push(`usb 1-1: Product: ${NOTICE}`);
+  assert.equal(poll(), 0, 'devices have names of their own choice');
+  for (let i = 0; i < 3; i++) {
+    machine.texts.push(NOTICE);
+    assert.equal(poll({ hardware: HOUR, wall: HOUR }), 1, 'all signs at once');
+  }
+  watch.stop();
+});
+
+test('detects a VM clone from a hardware clock jump when the hypervisor gives no notice', () => {
+  const { watch, poll } = watched({ log: true, hardware: true });
+  for (let i = 0; i < 3; i++) {
+    assert.equal(poll({ hardware: HOUR }), 1);
+    assert.equal(poll({ wall: HOUR }), 0);
+    assert.equal(poll(), 0);
+  }
+  assert.equal(poll({ wall: HOUR, hardware: HOUR }), 1, 'after a suspension both');
+  assert.equal(poll(), 0);
+  watch.stop();
+});
+
+test('falls back to system clock jumps to detect a VM clone, ignoring small corrections', () => {
+  const { watch, poll } = watched({ log: false, hardware: false });
+  for (let i = 0; i < 100; i++) assert.equal(poll({ wall: i % 2 === 0 ? 900 : -400 }), 0);
+  assert.equal(poll({ wall: -HOUR }), 0);
+  assert.equal(poll({ wall: 60_000 }), 1);
+  assert.equal(poll(), 0);
+  watch.stop();
+});
+
+test('still detects a VM clone after the system clock has been stepped', () => {
+  const { machine, watch, poll } = watched({ log: true, hardware: true });
+  assert.equal(poll({ wall: 20_000 }), 1, 'a time server, after the start');
+  machine.texts.push(NOTICE);
+  assert.equal(poll(), 1);
+  watch.stop();
+  const silent = watched({ log: false, hardware: true });
+  assert.equal(silent.poll({ wall: 20_000 }), 1);
+  assert.equal(silent.poll({ hardware: HOUR }), 1, 'another pause than the one that it awaits');
+  silent.watch.stop();
+});
+
+test('does not treat repeated clock adjustments as VM clones', () => {
+  const { watch, poll } = watched({ log: false, hardware: true });
+  assert.equal(poll({ hardware: -HOUR }), 0);
+  assert.equal(poll({ hardware: HOUR / 2 }), 1);
+  assert.equal(poll({ hardware: HOUR / 2 }), 0, 'hwclock --systohc');
+  for (let i = 0; i < 5; i++) {
+    assert.equal(poll({ wall: -HOUR }), 0);
+    assert.equal(poll({ wall: HOUR }), 0, 'two time servers that disagree');
+    for (let still = 0; still < 30; still++) assert.equal(poll({ hardware: -2_000 }), 0);
+    assert.equal(poll({ hardware: 60_000 }), 0, 'Linux sets a clock that stands still');
+  }
+  watch.stop();
+});

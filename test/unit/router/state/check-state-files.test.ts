@@ -1,0 +1,103 @@
+/**
+ * Tests that every state file has a schema version, and that files from a newer version are left
+ * untouched.
+ */
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { test } from 'node:test';
+import { StateFile } from '../../../../api/host-resources.js';
+import { utf8 } from '../../../../core/bytes.js';
+import { systemClock } from '../../../../core/clock.js';
+import { HostKey } from '../../../../core/crypto/host-key.js';
+import { silentLogger as log } from '../../../../core/log.js';
+import { peerNameFromNumber } from '../../../../core/peer-name.js';
+import type { IpamSnapshot } from '../../../../ipam/interfaces.js';
+import { HostFiles } from '../../../../kubernetes/node/host-files.js';
+import { JoinService } from '../../../../router/peers/join-service.js';
+import { MembersStore } from '../../../../router/peers/members-store.js';
+import { checkStateFiles } from '../../../../router/state/check-state-files.js';
+import { StateStore } from '../../../../router/state/state-store.js';
+import { systemRandom as random } from '../../../../sys/random.js';
+import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
+import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
+import { newHealth, testEnv } from '../../../support/env.js';
+
+type FileKind = keyof typeof StateFile;
+/** State files that have no schema version, with the reason why they need none. */
+const UNVERSIONED: Readonly<Partial<Record<FileKind, string>>> = {
+  lock: 'nothing is written to it',
+  hostKey: '32 bytes in every version',
+  fault: 'of one process; the refusal itself is written to it',
+};
+const NAME = peerNameFromNumber(1);
+const ADDRESSES: IpamSnapshot = {
+  localPeer: 1,
+  universe: { start: 0, end: 256 },
+  ring: { seeds: [1], entries: [] },
+  owned: [],
+  vote: null,
+  uid: '7',
+  reclaimAfterMs: null,
+};
+
+/** Writes every state file that a router creates on a host or a Kubernetes node. */
+async function writeAll(dbPrefix: string): Promise<void> {
+  const deps = { log, random, clock: systemClock, health: newHealth() };
+  const state = new StateStore({ dbPrefix }, deps);
+  state.update({});
+  const workloads = new WorkloadStore({ dbPrefix, localPeer: NAME, sections: [] }, deps);
+  workloads.touch();
+  const password = utf8('sesame');
+  const members = new MembersStore({ dbPrefix, password, passwordFile: null }, testEnv());
+  members.open(NAME);
+  members.update();
+  for (const store of [state, workloads, members]) await store.flush();
+  const addresses = new IpamFileStore({ dbPrefix }, deps);
+  const { owned: _, ...head } = ADDRESSES;
+  await addresses.save({ head, holders: new Map(), snapshot: () => ADDRESSES });
+  await addresses.close();
+  const identity = { name: NAME, hostKey: new HostKey(random.bytes(32)) };
+  const secrets = { password: 'sesame', options: {} };
+  new JoinService({ dbPrefix, identity, secrets }, { env: testEnv(), members: null }).issue({
+    validMs: 60_000,
+    uses: 1,
+  });
+  const host = new HostFiles({
+    dbPrefix,
+    log,
+    hostRoot: '/none',
+    pluginPath: '/none',
+    runDirectory: '/none',
+    hairpin: false,
+    runtime: { plugins: '/none', configurations: '/none' },
+  });
+  await host.saveRegistration({ peer: '', record: '', cluster: null });
+  await host.noteBridgeAddresses([]);
+}
+
+test('refuses to start and changes nothing if any state file has a newer schema', async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'weave-newer-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  const dbPrefix = join(folder, 'weave');
+  await writeAll(dbPrefix);
+  checkStateFiles(dbPrefix, log);
+  // A normal start would move this directory aside, so it reveals any change made before the
+  // refusal.
+  mkdirSync(dbPrefix + StateFile.fault);
+  const contents = (): string[] =>
+    readdirSync(folder).map((name) =>
+      name.endsWith(StateFile.fault) ? name : `${name} ${readFileSync(join(folder, name), 'hex')}`,
+    );
+  for (const kind of Object.keys(StateFile) as FileKind[]) {
+    if (kind in UNVERSIONED) continue;
+    const path = dbPrefix + StateFile[kind];
+    const text = readFileSync(path, 'utf8');
+    writeFileSync(path, text.replace(/"schema":\d+/, '"schema":1000'));
+    const before = contents();
+    assert.throws(() => checkStateFiles(dbPrefix, log), { code: 'state-newer' }, kind);
+    assert.deepEqual(contents(), before, kind);
+    writeFileSync(path, text);
+  }
+});

@@ -1,0 +1,43 @@
+/** Tests the desired configuration of a workload's interface for different host states. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { formatCidr, parseCidr } from '../../../../core/ip.js';
+import { Ipv6Mapping } from '../../../../core/ipv6-mapping.js';
+import {
+  DEFAULT_ROUTES,
+  desiredNetworkConfig,
+} from '../../../../workloads/registry/desired-config.js';
+
+const cidrs = (texts: string) => texts.split(' ').filter(Boolean).map(parseCidr);
+
+function gateways(own: string, exposed: string, forwardsIpv6: boolean): string {
+  const host = {
+    addresses: cidrs(exposed),
+    forwardsIpv6,
+    resolverForGateway: (address: string) => ({ address, search: 'weave.local.' }),
+  };
+  const { routes, resolver } = desiredNetworkConfig({ routes: DEFAULT_ROUTES }, cidrs(own), host);
+  return [...routes.map(({ gateway }) => gateway), resolver?.address].join(' ');
+}
+
+test('the gateway and nameserver of a workload are the first host addresses in its subnet', () => {
+  const both = '10.2.1.5/24 fd00::a02:105/120';
+  const host = '10.9.0.1/16 10.2.1.1/24 fd00::a02:101/120 10.2.1.2/24';
+  assert.equal(gateways(both, host, true), '10.2.1.1 fd00::a02:101 10.2.1.1');
+  assert.equal(gateways(both, host, false), '10.2.1.1  10.2.1.1', 'IPv6 would lead nowhere');
+  assert.equal(gateways('fd00::a02:105/120', host, false), ' fd00::a02:101 fd00::a02:101');
+  assert.equal(gateways('10.2.1.200/28', host, true), '  ', 'no neighbour of it');
+  assert.equal(gateways(both, '', true), '  ');
+});
+
+test('derived IPv6 addresses follow a change of range, and unrelated IPv6 addresses are kept', () => {
+  const present = cidrs('10.2.1.5/24 fd00::a02:105/120 10.2.1.7/24 fd00::5/64 fd77::a02:107/120');
+  const twinsFor = (range: string | null) => {
+    const twins = new Ipv6Mapping(range === null ? null : parseCidr(range));
+    const { missing, stale } = twins.diff(present, cidrs('10.2.1.5/24'));
+    return [missing, stale].map((list) => list.map(formatCidr).join());
+  };
+  assert.deepEqual(twinsFor('fd00::/96'), ['', '']);
+  assert.deepEqual(twinsFor('fd11::/96'), ['fd11::a02:105/120', 'fd00::a02:105/120']);
+  assert.deepEqual(twinsFor(null), ['', 'fd00::a02:105/120']);
+});

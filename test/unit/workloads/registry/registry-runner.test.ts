@@ -1,0 +1,111 @@
+/**
+ * Tests that the workload registry's actions are executed and its subscribers notified, even if a
+ * subscriber fails.
+ */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import {
+  WorkloadRegistryRunner,
+  type WorkloadRegistryRunnerDeps,
+} from '../../../../workloads/registry/registry-runner.js';
+import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
+import { newHealth, testEnv } from '../../../support/env.js';
+
+const ID = 'ab'.repeat(32);
+
+function rig(first: readonly string[] | null) {
+  const health = newHealth();
+  const state = { ports: first, interfaces: ['a'], nowMs: 0, saves: 0 };
+  const deps = {
+    workloadStore: { loaded: { workloads: [] }, keep: () => {}, touch: () => void state.saves++ },
+    host: { interfaceNames: async () => new Set(state.interfaces), attachments: async () => [] },
+    namespaceExists: () => false,
+    env: testEnv({ clock: { nowMs: () => state.nowMs, wallMs: () => 0 }, health }),
+    ports: () => state.ports,
+  } as unknown as WorkloadRegistryRunnerDeps;
+  return {
+    state,
+    health,
+    workloads: new WorkloadRegistryRunner({ bridge: 'weave', engineSockets: [] }, deps),
+  };
+}
+
+test('subscribers are notified once when bridge ports change, and again if they failed', async () => {
+  const { state, workloads } = rig(['a']);
+  const calls: string[] = [];
+  let fails = true;
+  workloads.subscribe({
+    handlePortsChanged: async () => {
+      calls.push('changed');
+      if (fails) throw new Error('not now');
+    },
+  });
+  await workloads.check();
+  state.ports = null;
+  await workloads.check();
+  assert.deepEqual(calls, [], 'a bridge that is missing for a short time is no change');
+  state.ports = ['a', 'b'];
+  await assert.rejects(workloads.check(), /not now/);
+  fails = false;
+  await workloads.check();
+  await workloads.check();
+  assert.deepEqual(calls, ['changed', 'changed']);
+});
+
+test('all subscribers are notified of a container listing, even if one of them throws', async () => {
+  const { workloads } = rig([]);
+  let notified = 0;
+  const handleContainersListed = async (): Promise<void> => {
+    notified += 1;
+    throw new Error('not now');
+  };
+  for (let i = 0; i < 2; i++) workloads.subscribe({ handleContainersListed });
+  await workloads.handleListed();
+  assert.equal(notified, 2);
+});
+
+test('a workload whose port disappears loses its DNS names, pending requests and addresses', async () => {
+  const { state, workloads } = rig(['a']);
+  const calls: string[] = [];
+  workloads.use({
+    names: {
+      remove: ({ containerId }) => {
+        calls.push(`names of ${containerId}`);
+        return [];
+      },
+    },
+    addresses: {
+      cancelRequestsFor: (id) => void calls.push(`requests of ${id}`),
+      workloadGone: (id) => void calls.push(`addresses of ${id}`),
+      holderOf: () => null,
+    },
+  });
+  workloads.expect('blue', 'a');
+  state.ports = [];
+  state.interfaces = [];
+  await workloads.check();
+  assert.deepEqual(calls, ['names of blue', 'requests of blue']);
+  state.nowMs = 31_000;
+  await workloads.check();
+  assert.deepEqual(calls.slice(2), ['addresses of blue']);
+});
+
+test('a caller that restarts a container can wait for it to be reattached', async () => {
+  const { workloads, health } = rig([]);
+  const calls: string[] = [];
+  workloads.addSpec(ID, { ...EMPTY_ATTACH_SPEC, cidrs: ['10.36.0.1/16'] });
+  await workloads.restarted(ID);
+  assert.deepEqual(health.all, [], 'the router is still starting');
+  workloads.use({
+    attach: async (_id, addresses) => {
+      calls.push(addresses.join(' '));
+      if (addresses[0] === '10.36.0.1/16') {
+        throw Object.assign(new Error('taken'), { code: 'ipam-not-free' });
+      }
+      return ['10.36.0.9/16'];
+    },
+  });
+  await workloads.restarted(ID);
+  assert.deepEqual(calls, ['10.36.0.1/16', 'net:10.36.0.0/16']);
+  assert.deepEqual(workloads.registry.getSpec(ID)?.cidrs, ['10.36.0.9/16']);
+});

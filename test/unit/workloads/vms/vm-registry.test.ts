@@ -1,0 +1,121 @@
+/** Tests which addresses are reserved for VMs, and for how long. */
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import { type Ip, parseCidr } from '../../../../core/ip.js';
+import { parseMac } from '../../../../core/mac.js';
+import {
+  type ExternalPort,
+  MAX_ADDRESSES_PER_PORT,
+  MAX_VMS,
+  VmRegistry,
+  vmIdForMac,
+} from '../../../../workloads/vms/vm-registry.js';
+
+const DAY_MS = 24 * 3600 * 1000;
+const RANGE = parseCidr('10.32.0.0/12');
+const [VM, LAN] = [parseMac('52:54:00:00:00:01'), parseMac('00:11:22:33:44:55')];
+const ID = 'mac:52:54:00:00:00:01';
+
+/** Combines the VM table with a fake allocator. */
+class Fixture {
+  readonly held = new Map<string, string>();
+  readonly ports = new Map<string, ExternalPort>([
+    ['tap1', { index: 5, isOn: true, isVm: true }],
+    ['eth1', { index: 6, isOn: true, isVm: false }],
+  ]);
+  machines = this.restart();
+
+  restart(): VmRegistry {
+    const stored = this.machines?.list() ?? [];
+    const holders = [...new Set(this.held.values())];
+    const holderOf = (address: Ip) => this.held.get(address) ?? null;
+    const countOf = (id: string) => [...this.held.values()].filter((one) => one === id).length;
+    this.machines = new VmRegistry(RANGE, stored, holders, { holderOf, countOf }, 0);
+    return this.machines;
+  }
+
+  look(wallMs: number, ...cards: (readonly [port: string, address: string, mac?: typeof VM])[]) {
+    const seen = cards.map(([port, address, mac = VM]) => ({ port, mac, address: address as Ip }));
+    const actions = this.machines.update(this.ports, seen, wallMs);
+    for (const action of actions) {
+      if (action.type === 'hold') this.held.set(action.address, action.id);
+      if (action.type !== 'release') continue;
+      for (const [address, id] of this.held) if (id === action.id) this.held.delete(address);
+    }
+    return actions.map(({ type }) => type);
+  }
+}
+
+test('the address of a VM stays reserved until the VM has been gone for 30 days', () => {
+  const fixture = new Fixture();
+  assert.deepEqual(fixture.look(0, ['tap1', '10.32.0.7'], ['tap1', '192.0.2.1']), ['hold']);
+  assert.deepEqual(fixture.look(1000, ['tap1', '10.32.0.7']), []);
+  assert.deepEqual([...fixture.held], [['10.32.0.7', ID]]);
+  assert.deepEqual(fixture.look(90 * DAY_MS), [], 'it is silent, but on');
+  fixture.ports.delete('tap1');
+  assert.deepEqual(fixture.look(91 * DAY_MS), []);
+  assert.equal(fixture.machines.isOn(ID), false);
+  fixture.restart();
+  assert.deepEqual(fixture.look(119 * DAY_MS), []);
+  assert.deepEqual(fixture.look(121 * DAY_MS), ['release']);
+  assert.equal(fixture.held.size, 0);
+});
+
+test('an allocated address seen on a VM or LAN port is reported as a conflict', () => {
+  const fixture = new Fixture();
+  fixture.held.set('10.32.0.7', 'some container');
+  assert.deepEqual(fixture.look(0, ['tap1', '10.32.0.7']), ['contest']);
+  assert.deepEqual(fixture.look(0, ['eth1', '10.32.0.7', LAN]), ['contest']);
+  assert.deepEqual(fixture.look(0, ['eth1', '10.32.0.8', LAN]), [], 'it is none of our machines');
+  assert.deepEqual(fixture.look(0, ['gone', '10.32.0.9']), []);
+});
+
+const addressOf = (index: number): string => `10.33.${index >> 8}.${index & 255}`;
+const macAt = (index: number) => (VM + index) as typeof VM;
+
+test('a VM cannot exhaust the range by spoofing MAC or IP addresses', () => {
+  const attacks: Readonly<Record<string, (fixture: Fixture, index: number) => void>> = {
+    addresses: (fixture, index) => fixture.look(index, ['tap1', addressOf(index)]),
+    cards: (fixture, index) => fixture.look(index, ['tap1', addressOf(index), macAt(index)]),
+    'all at once': (fixture) => {
+      const all = Array.from({ length: 99 }, (_, at) => ['tap1', addressOf(at)] as const);
+      fixture.look(0, ...all);
+    },
+    'a cable that comes and goes': (fixture, index) => {
+      for (const isOn of [false, true]) {
+        fixture.ports.set('tap1', { index: 5, isOn, isVm: true });
+        fixture.look(index);
+      }
+      fixture.look(index, ['tap1', addressOf(index), macAt(index)]);
+    },
+    'the card of a neighbour': (fixture, index) =>
+      fixture.look(index, ['tap1', addressOf(index)], ['tap2', addressOf(0)]),
+    DHCP: (fixture, index) => {
+      const id = vmIdForMac(macAt(index));
+      if (fixture.machines.admit(id, 5, index)) fixture.held.set(addressOf(index), id);
+    },
+  };
+  for (const [name, attack] of Object.entries(attacks)) {
+    const fixture = new Fixture();
+    fixture.ports.set('tap2', { index: 7, isOn: true, isVm: true });
+    fixture.ports.set('tap3', { index: 8, isOn: true, isVm: true });
+    for (let index = 0; index < 99; index++) attack(fixture, index);
+    assert.equal(fixture.held.size, MAX_ADDRESSES_PER_PORT, name);
+    assert.deepEqual(fixture.look(99, ['tap1', '10.32.0.7']), ['refuse'], name);
+    assert.deepEqual(
+      fixture.look(99, ['tap3', '10.32.0.7', LAN]),
+      ['hold'],
+      `others, after ${name}`,
+    );
+  }
+});
+
+test('the number of VM NICs tracked per host is limited', () => {
+  const fixture = new Fixture();
+  const cards = Array.from({ length: MAX_VMS + 9 }, (_, index) => {
+    fixture.ports.set(`tap${index}`, { index, isOn: true, isVm: true });
+    return [`tap${index}`, addressOf(index), macAt(index)] as const;
+  });
+  fixture.look(0, ...cards);
+  assert.equal(fixture.held.size, MAX_VMS);
+});

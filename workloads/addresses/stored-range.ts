@@ -1,0 +1,44 @@
+/**
+ * Prevents the allocation range from changing while workloads use it. The range must be the same on
+ * all hosts, and pods and Docker networks cannot be renumbered, so a change would split the
+ * network.
+ */
+import { isDeepStrictEqual } from 'node:util';
+import { formatCidr, parseCidr } from '../../core/ip.js';
+import { defaultIpv6Range } from '../../core/ipv6-mapping.js';
+import type { IpamConfig } from './options.js';
+
+/** The stored form of the range in use. */
+export interface StoredRange {
+  readonly universe: string;
+  readonly defaultSubnet: string;
+  /** Whether any workload has an address from the range. */
+  readonly isUsed: boolean;
+}
+
+export const toStoredRange = (config: IpamConfig, isUsed: boolean): StoredRange => ({
+  universe: formatCidr(config.universe),
+  defaultSubnet: formatCidr(config.defaultSubnet),
+  isUsed,
+});
+
+/**
+ * Returns the effective IPAM configuration, with a warning if the configured range had to be
+ * ignored.
+ */
+export function effectiveIpamConfig(
+  configured: IpamConfig | null,
+  stored: StoredRange | null,
+): { readonly ipam: IpamConfig | null; readonly fault: string | null } {
+  if (configured === null || stored?.isUsed !== true) return { ipam: configured, fault: null };
+  const wanted = toStoredRange(configured, true);
+  if (isDeepStrictEqual(wanted, stored)) return { ipam: configured, fault: null };
+  const universe = parseCidr(stored.universe);
+  const isAuto = isDeepStrictEqual(configured.ipv6Range, defaultIpv6Range(configured.universe));
+  const ipv6Range = isAuto ? defaultIpv6Range(universe) : configured.ipv6Range;
+  const option = wanted.universe === stored.universe ? 'defaultSubnet' : 'universe';
+  const name = { universe: 'ipalloc-range', defaultSubnet: 'ipalloc-default-subnet' }[option];
+  const fault = `ignoring ${name} ${wanted[option]} because workloads still use addresses in ${stored[option]}. To change it, run 'weave reset' on all hosts, launch them again and reattach the workloads`;
+  const defaultSubnet = parseCidr(stored.defaultSubnet);
+  return { ipam: { ...configured, universe, defaultSubnet, ipv6Range }, fault };
+}

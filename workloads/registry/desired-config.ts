@@ -1,0 +1,57 @@
+/**
+ * Computes a workload's desired routes and resolver from its registry entry and the host's current
+ * state. reconciler.ts applies the result on attach and whenever either input changes.
+ */
+import type { ResolverConfig } from '../../core/io/netns-resolver.js';
+import { type Cidr, cidrContains, type Ip, ipFamily, parseCidr } from '../../core/ip.js';
+import type { GatewayRoute, StoredWorkload } from './workload-registry.js';
+
+export interface HostGatewayState {
+  /**
+   * The host's overlay addresses in the order in which they were exposed, each followed by its
+   * derived IPv6 address.
+   */
+  readonly addresses: readonly Cidr[];
+  readonly forwardsIpv6: boolean;
+  /**
+   * Returns the resolver settings for a workload with the given gateway, or null if there are none.
+   */
+  readonly resolverForGateway: (gateway: Ip) => ResolverConfig | null;
+}
+
+export interface WorkloadNetworkConfig {
+  readonly routes: readonly GatewayRoute[];
+  readonly resolver: ResolverConfig | null;
+}
+
+/** The IPv4 and IPv6 default routes, with no gateway chosen yet. */
+export const DEFAULT_ROUTES: readonly GatewayRoute[] = ['0.0.0.0/0', '::/0'].map((destination) => ({
+  destination,
+  gateway: null,
+}));
+
+/** Returns the routes and resolver for a workload that has the given IPv4 and IPv6 addresses. */
+export function desiredNetworkConfig(
+  { routes }: Pick<StoredWorkload, 'routes'>,
+  cidrs: readonly Cidr[],
+  { addresses, forwardsIpv6, resolverForGateway }: HostGatewayState,
+): WorkloadNetworkConfig {
+  const hasIpv4 = cidrs.some(({ address }) => ipFamily(address) === 4);
+  const gatewayOf = (family: 4 | 6): Ip | null => {
+    // Without IPv6 forwarding, an IPv6 route would only make applications wait before falling back
+    // to IPv4.
+    if (family === 6 && hasIpv4 && !forwardsIpv6) return null;
+    // The host and the workload must each be in the other's subnet, because their prefix lengths
+    // may differ.
+    const isOnLink = (own: Cidr): boolean =>
+      ipFamily(own.address) === family &&
+      cidrs.some((cidr) => cidrContains(own, cidr.address) && cidrContains(cidr, own.address));
+    return addresses.find(isOnLink)?.address ?? null;
+  };
+  const wanted = routes.map(({ destination }) => ({
+    destination,
+    gateway: gatewayOf(ipFamily(parseCidr(destination).address)),
+  }));
+  const [gateway] = wanted.flatMap((route) => route.gateway ?? []);
+  return { routes: wanted, resolver: gateway === undefined ? null : resolverForGateway(gateway) };
+}

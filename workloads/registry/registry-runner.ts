@@ -1,0 +1,328 @@
+/**
+ * Drives the `WorkloadRegistry` state machine. It watches the bridge's ports and the container
+ * engines, and performs the registry's actions.
+ *
+ *    ports, engines, attach, API ──> registry ──┬──> remove names
+ *                                               ├──> release addresses
+ *                                               └──> reattach restarted containers
+ */
+
+import { ATTACHMENT_PREFIX } from '../../api/cni.js';
+import type { ContainerState } from '../../core/containers.js';
+import type { Env } from '../../core/env.js';
+import { errorCode, errorText, WeaveError } from '../../core/errors.js';
+import type { NameRegistry } from '../../dns/names.js';
+import type { HostNetwork } from '../../host/host-network.js';
+import { EXPOSE_IDENT } from '../../ipam/interfaces.js';
+import type { IpamRunner } from '../../ipam/io/runner.js';
+import { bridgePorts } from './bridge-ports.js';
+import { ContainerWatch } from './container-watch.js';
+import type { ContainerEvent } from './engine-api.js';
+import type { WeaveAttach, WorkloadIdentity } from './weave-attach.js';
+import {
+  type AttachSpec,
+  type GatewayRoute,
+  WorkloadRegistry,
+  type WorkloadRegistryAction,
+} from './workload-registry.js';
+import type { WorkloadStore } from './workload-store.js';
+
+/**
+ * The interval between full checks. They also detect the exit of workloads without a port, for
+ * which there is no event.
+ */
+const FULL_CHECK_INTERVAL_MS = 5000;
+
+/** Receives notifications about bridge ports and containers. */
+export interface WorkloadListener {
+  /** Called when a port joins or leaves the bridge. If it rejects, it is retried a second later. */
+  handlePortsChanged?(): Promise<void>;
+  /** Called when an engine reports a container event, such as a start, exit or rename. */
+  handleContainer?(event: ContainerEvent): void;
+  /**
+   * Called after an engine's container list has been read, which may change the results of
+   * `containerState`.
+   */
+  handleContainersListed?(): Promise<void>;
+}
+
+/**
+ * The services that perform the registry's actions. A service is absent while it is disabled or not
+ * yet started.
+ */
+export interface RegistryActionHandlers {
+  readonly addresses: Pick<IpamRunner, 'cancelRequestsFor' | 'holderOf' | 'workloadGone'>;
+  readonly names: Pick<NameRegistry, 'remove'>;
+  /** Reattaches a restarted container. */
+  readonly attach: (
+    id: string,
+    addresses: readonly string[],
+    spec: AttachSpec,
+  ) => Promise<readonly string[]>;
+}
+
+export interface WorkloadRegistryRunnerOptions {
+  readonly bridge: string;
+  /** The paths of Unix sockets that serve the Docker API. */
+  readonly engineSockets: readonly string[];
+}
+
+export interface WorkloadRegistryRunnerDeps {
+  readonly env: Env;
+  readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch'>;
+  readonly host: Pick<HostNetwork, 'attachments' | 'interfaceNames'>;
+  readonly weaveAttach: Pick<WeaveAttach, 'identify'>;
+  /** Returns whether a namespace name, path or PID refers to an existing network namespace. */
+  readonly namespaceExists: (target: string) => boolean;
+  /**
+   * Returns the sorted names of the bridge's ports, or null if there is no bridge. Defaults to
+   * reading sysfs.
+   */
+  readonly ports?: (bridge: string) => readonly string[] | null;
+}
+
+export class WorkloadRegistryRunner {
+  readonly #bridge: string;
+  readonly #deps: WorkloadRegistryRunnerDeps;
+  readonly #registry: WorkloadRegistry;
+  readonly #containers: ContainerWatch;
+  #endChecks: () => void = () => {};
+  #executors: Partial<RegistryActionHandlers> = {};
+  /** BOUNDED by the number of services in the router. */
+  readonly #listeners: WorkloadListener[] = [];
+  /**
+   * The reattachments in progress, by container ID. BOUNDED by the number of containers that start
+   * at the same time.
+   */
+  readonly #attaching = new Map<string, Promise<void>>();
+  #ports: string;
+  #lastCheckMs = 0;
+
+  /** Construct the runner before other services list the workloads, so that no change is missed. */
+  constructor(
+    { bridge, engineSockets }: WorkloadRegistryRunnerOptions,
+    deps: WorkloadRegistryRunnerDeps,
+  ) {
+    const { workloadStore, namespaceExists } = deps;
+    const { log } = deps.env;
+    this.#bridge = bridge;
+    this.#deps = deps;
+    this.#ports = this.#readPorts() ?? '';
+    this.#containers = new ContainerWatch(
+      engineSockets,
+      {
+        onEvent: (event) => this.#handleContainer(event),
+        onListed: () => void this.handleListed(),
+      },
+      log,
+    );
+    this.#registry = new WorkloadRegistry(workloadStore.loaded.workloads, {
+      containerState: (id, engine) => this.containerState(id, engine),
+      engineOf: (id) => this.#containers.engineOf(id),
+      namespaceExists,
+    });
+    workloadStore.keep('workloads', () => [...this.#registry.list()]);
+  }
+
+  /** A read-only view of the registry. All changes must go through this class. */
+  get registry(): Omit<
+    WorkloadRegistry,
+    'pollAction' | 'expect' | 'addSpec' | 'setRoutes' | 'detach' | 'begin' | `handle${string}`
+  > {
+    return this.#registry;
+  }
+
+  /** Registers services that perform the registry's actions. */
+  use(executors: Partial<RegistryActionHandlers>): void {
+    this.#executors = { ...this.#executors, ...executors };
+  }
+
+  subscribe(listener: WorkloadListener): void {
+    this.#listeners.push(listener);
+  }
+
+  /**
+   * Reconciles the stored workloads with the host's interfaces at startup. The bridge must already
+   * exist.
+   * @param holders The IDs of the workloads that own addresses, mapped to their ports.
+   */
+  async begin(holders: ReadonlyMap<string, string | null> = new Map()): Promise<void> {
+    const interfaces = await this.#deps.host.interfaceNames();
+    this.#drive((nowMs) => this.#registry.begin(holders, interfaces, nowMs));
+  }
+
+  /** Starts watching ports and engines. Call this after all listeners have subscribed. */
+  start(): void {
+    const { scheduler } = this.#deps.env;
+    this.#endChecks = scheduler.every(1000, 'workload check', () => this.check());
+    this.#containers.start();
+  }
+
+  /** Stops watching ports and engines. Idempotent. */
+  stop(): void {
+    this.#endChecks();
+    this.#containers.stop();
+  }
+
+  /**
+   * Returns the state of the container with the given full ID, or null if its engine is
+   * unreachable.
+   */
+  containerState(id: string, engine: string | null = null): ContainerState | null {
+    return this.#containers.stateOf(id, engine);
+  }
+
+  /**
+   * Resolves a target to a workload. A workload can be named in several ways, so the ID that
+   * already owns its addresses takes precedence.
+   * @throws {RequestError} If the target is not a workload.
+   */
+  async identify(target: string): Promise<WorkloadIdentity & { readonly id: string }> {
+    const found = await this.#deps.weaveAttach.identify(target);
+    const { addresses } = this.#executors;
+    const holders = found.addresses.map(({ address }) => addresses?.holderOf(address) ?? null);
+    const first = holders.find((holder) => holder !== null && holder !== EXPOSE_IDENT);
+    return { ...found, id: first ?? found.ident };
+  }
+
+  /** Marks a workload as running, and optionally records its port. */
+  expect(id: string, port?: string | null): void {
+    this.#drive(() => this.#registry.expect(id, port));
+  }
+
+  /** Merges `spec` into the workload's attach spec. */
+  addSpec(id: string, spec: AttachSpec): void {
+    this.#drive(() => this.#registry.addSpec(id, spec));
+  }
+
+  /** Records the workload's routes through this host. */
+  setRoutes(id: string, routes: readonly GatewayRoute[]): void {
+    this.#drive(() => this.#registry.setRoutes(id, routes));
+  }
+
+  /** Records that addresses were detached from the workload. */
+  detach(id: string, cidrs: readonly string[], isLast: boolean): void {
+    this.#drive(() => this.#registry.detach(id, cidrs, isLast));
+  }
+
+  /**
+   * Handles a container start. Resolves once the container has been reattached or the attempt has
+   * failed.
+   */
+  async restarted(id: string): Promise<void> {
+    this.#drive((nowMs) => this.#registry.handleContainer({ kind: 'started', id }, nowMs));
+    // Loop, because a failed attach may be retried with different addresses.
+    for (let one = this.#attaching.get(id); one !== undefined; one = this.#attaching.get(id)) {
+      await one;
+    }
+  }
+
+  /** Checks the bridge's ports for changes. Called every second. */
+  async check(): Promise<void> {
+    // If the bridge is missing, keep using the last known ports.
+    const ports = this.#readPorts() ?? this.#ports;
+    const isChanged = ports !== this.#ports;
+    const { clock } = this.#deps.env;
+    if (!isChanged && clock.nowMs() - this.#lastCheckMs < FULL_CHECK_INTERVAL_MS) return;
+    const interfaces = await this.#deps.host.interfaceNames();
+    this.#lastCheckMs = clock.nowMs();
+    this.#drive((nowMs) => this.#registry.handleInterfaces(interfaces, nowMs));
+    if (!isChanged) return;
+    for (const listener of this.#listeners) await listener.handlePortsChanged?.();
+    this.#ports = ports;
+  }
+
+  #readPorts(): string | null {
+    const { ports = bridgePorts } = this.#deps;
+    return ports(this.#bridge)?.join(' ') ?? null;
+  }
+
+  #handleContainer(event: ContainerEvent): void {
+    // Notify the listeners first, so that they can still see the registry's previous state.
+    for (const listener of this.#listeners) listener.handleContainer?.(event);
+    this.#drive((nowMs) => this.#registry.handleContainer(event, nowMs));
+  }
+
+  /** Resynchronises with an engine's container list, to compensate for missed events. */
+  async handleListed(): Promise<void> {
+    const listeners = this.#listeners.map((listener) => () => listener.handleContainersListed?.());
+    for (const match of [() => this.#matchListed(), ...listeners]) {
+      try {
+        await match();
+      } catch (error) {
+        this.#deps.env.log.warn('failed to synchronise workloads with the container engine', {
+          code: errorCode(error),
+          error: errorText(error),
+        });
+      }
+    }
+  }
+
+  async #matchListed(): Promise<void> {
+    const attachments = await this.#deps.host.attachments();
+    const present = new Map(attachments.map(({ portName, cidrs }) => [portName, cidrs]));
+    this.#drive((nowMs) => this.#registry.handleListed(present, nowMs));
+  }
+
+  #drive(input: (nowMs: number) => void): void {
+    input(this.#deps.env.clock.nowMs());
+    for (
+      let action = this.#registry.pollAction();
+      action !== null;
+      action = this.#registry.pollAction()
+    ) {
+      this.#perform(action);
+    }
+    this.#deps.env.health.set('restarted containers', this.#registry.warnings());
+  }
+
+  #perform(action: WorkloadRegistryAction): void {
+    const { addresses, names } = this.#executors;
+    switch (action.type) {
+      case 'ended':
+        names?.remove({ containerId: action.id });
+        // Only the runtime cancels a pod's pending requests, because it may already be adding the
+        // pod again.
+        if (!action.id.startsWith(ATTACHMENT_PREFIX)) addresses?.cancelRequestsFor(action.id);
+        return;
+      case 'release-addresses':
+        addresses?.workloadGone(action.id);
+        return;
+      case 'save':
+        this.#deps.workloadStore.touch();
+        return;
+      case 'attach': {
+        const { id } = action;
+        const done = this.#attach(action).then(() => {
+          if (this.#attaching.get(id) === done) this.#attaching.delete(id);
+        });
+        this.#attaching.set(id, done);
+      }
+    }
+  }
+
+  async #attach({
+    id,
+    addresses,
+    spec,
+  }: WorkloadRegistryAction & { type: 'attach' }): Promise<void> {
+    const { log } = this.#deps.env;
+    const fields = { container: id.slice(0, 12), before: spec.cidrs.join(' ') };
+    try {
+      const { attach } = this.#executors;
+      if (attach === undefined) throw new WeaveError('router-starting', 'the router is starting');
+      const cidrs = await attach(id, addresses, spec);
+      const now = { ...fields, addresses: cidrs.join(' ') };
+      if (addresses === spec.cidrs) log.info('reattached a restarted container', now);
+      else
+        log.warn(
+          'reattached a restarted container with new addresses because its old ones are in use',
+          now,
+        );
+      this.#drive((nowMs) => this.#registry.handleAttached(id, cidrs, nowMs));
+    } catch (error) {
+      const refusal = { code: errorCode(error), text: errorText(error) };
+      this.#drive((nowMs) => this.#registry.handleRefused(id, refusal, nowMs));
+    }
+  }
+}

@@ -1,0 +1,551 @@
+/**
+ * The registry of this host's workloads. It is the only component that decides whether a workload
+ * is running, and the lifetime of the workload's names, addresses and interface follows from that.
+ *
+ *    attached ─> running ── port gone, or engine reports exit ──> resting: names removed
+ *                   ▲                                              │
+ *                   │ restarted: reattached                        │ 30 s, or container removed
+ *                   └───────── stopped: addresses released <───────┘
+ *
+ * A stopped container keeps its entry until its engine removes it. This is a sans-IO state machine
+ * (docs/state-machines.md), driven by `WorkloadRegistryRunner`.
+ * Source: docs/reference/ipam.md 13.
+ */
+import type { EtcHostsSpec } from '../../api/workloads.js';
+import { type ContainerState, isContainerId } from '../../core/containers.js';
+import { formatCidr, networkOf, parseCidr } from '../../core/ip.js';
+import type { ContainerEvent } from './engine-api.js';
+
+/** How a workload was attached. A container is reattached in the same way each time it starts. */
+export interface AttachSpec {
+  /**
+   * The addresses in CIDR notation, or `net:CIDR` or `net:default` for one that has not been
+   * allocated yet.
+   */
+  readonly cidrs: readonly string[];
+  /** Whether the user chose the addresses, in which case they must not be replaced with others. */
+  readonly isExact: boolean;
+  readonly multicastRoute: boolean;
+  /** Whether the addresses are intentionally shared with other workloads. */
+  readonly anycast: boolean;
+  /** The DNS names given with `--name`. */
+  readonly names: readonly string[];
+  /** The subset of `cidrs` that gets no DNS name, not even the container's own. */
+  readonly nameless: readonly string[];
+  /** The entries to restore in /etc/hosts, which the engine regenerates on every start. */
+  readonly hosts: EtcHostsSpec | null;
+}
+
+export const EMPTY_ATTACH_SPEC: AttachSpec = {
+  cidrs: [],
+  isExact: false,
+  multicastRoute: false,
+  anycast: false,
+  names: [],
+  nameless: [],
+  hosts: null,
+};
+
+/** A workload's route through this host. The reconciler chooses the gateway. */
+export interface GatewayRoute {
+  readonly destination: string;
+  /** This host's address, or null if the host has none in the workload's subnet. */
+  readonly gateway: string | null;
+}
+
+/** The stored form of a registry entry. */
+export interface StoredWorkload {
+  /**
+   * The ID under which its addresses are allocated, such as a full container ID or a namespace
+   * name.
+   */
+  readonly id: string;
+  /** The name of the host end of its veth pair, or null if unknown. */
+  readonly port: string | null;
+  /**
+   * The socket of the container's engine, or null if unknown. Only that engine can confirm the
+   * container's removal.
+   */
+  readonly engine: string | null;
+  readonly spec: AttachSpec | null;
+  readonly routes: readonly GatewayRoute[];
+}
+
+export type WorkloadRegistryAction =
+  /** Remove the workload's names and cancel its pending address requests. */
+  | { readonly type: 'ended'; readonly id: string }
+  | { readonly type: 'release-addresses'; readonly id: string }
+  /** Reattach the workload, and report the result with `handleAttached` or `handleRefused`. */
+  | {
+      readonly type: 'attach';
+      readonly id: string;
+      readonly addresses: readonly string[];
+      readonly spec: AttachSpec;
+    }
+  /** Save the registry, because the result of `list()` has changed. */
+  | { readonly type: 'save' };
+
+/** The host state that the registry can query at any time. */
+export interface WorkloadRegistryView {
+  /**
+   * Returns the state of the container with the given full ID, or null if its engine is
+   * unreachable.
+   */
+  containerState(id: string, engine: string | null): ContainerState | null;
+  /**
+   * Returns the socket of the engine that currently has the container, or null if there is none.
+   */
+  engineOf(id: string): string | null;
+  /** Returns whether a name in /run/netns, a path or a PID refers to an existing namespace. */
+  namespaceExists(target: string): boolean;
+}
+
+interface Entry {
+  readonly id: string;
+  port: string | null;
+  engine: string | null;
+  spec: AttachSpec | null;
+  routes: readonly GatewayRoute[];
+  state: 'running' | 'resting' | 'stopped';
+  /** The time at which the workload exited. */
+  endedAtMs: number;
+  /**
+   * The time before which an existing port is not taken as evidence that the workload is running.
+   */
+  portCountsAtMs: number;
+  /** Whether the workload appeared to have exited at the last check. */
+  isDoubtful: boolean;
+  /** Whether `weave detach` removed all of its addresses and it has not restarted since. */
+  isDetached: boolean;
+  attaching: 'no' | 'as-before' | 'anew';
+  /** The addresses in the attach spec when the current attach began. */
+  requested: readonly string[];
+  /** Whether the container restarted again during the current attach. */
+  needsReattach: boolean;
+  /** The reason why reattaching failed, or null if the workload has its addresses. */
+  fault: string | null;
+  retryAtMs: number;
+}
+
+/** How long an exited workload keeps its addresses, in case it restarts. */
+const GRACE_PERIOD_MS = 30_000;
+/**
+ * How long a port may outlive its container. The kernel removes a namespace a few seconds after its
+ * last process exits. A port that remains longer is shared with other containers, so its addresses
+ * stay allocated.
+ */
+const SHARED_AFTER_MS = 10_000;
+const RETRY_MS = 15_000;
+
+/**
+ * Attach errors that need no warning, because the container has exited again or the router will
+ * retry once it is ready.
+ */
+const SILENT_ERRORS = new Set(['container-not-running', 'target-not-found', 'router-starting']);
+const ADDRESS_TAKEN_ERRORS = new Set([
+  ...['ipam-not-free', 'ipam-address-in-use', 'ipam-owned-by-peer'],
+  // Detected by an ARP probe rather than by the allocator.
+  'address-in-use',
+]);
+
+export class WorkloadRegistry {
+  readonly #view: WorkloadRegistryView;
+  /** The entries by workload ID. BOUNDED by the number of workloads on this host. */
+  readonly #entries = new Map<string, Entry>();
+  #actions: WorkloadRegistryAction[] = [];
+
+  constructor(stored: readonly StoredWorkload[], view: WorkloadRegistryView) {
+    this.#view = view;
+    for (const { id, port, engine, spec, routes } of stored) {
+      Object.assign(this.#getOrCreate(id), { port, engine, spec, routes });
+    }
+  }
+
+  /** Returns the entries that must be persisted across router restarts. */
+  list(): readonly StoredWorkload[] {
+    return [...this.#entries.values()]
+      .filter(({ port, spec }) => port !== null || spec !== null)
+      .map(({ id, port, engine, spec, routes }) => ({ id, port, engine, spec, routes }));
+  }
+
+  /** Returns the running workloads that have an interface on the bridge. */
+  attached(): readonly StoredWorkload[] {
+    return this.list().filter(({ id }) => this.isAttached(id));
+  }
+
+  getSpec(id: string): AttachSpec | null {
+    return this.#entries.get(id)?.spec ?? null;
+  }
+
+  /** Returns whether the workload uses this host as its gateway. */
+  usesHostGateway(id: string): boolean {
+    return (this.#entries.get(id)?.routes ?? []).length > 0;
+  }
+
+  /** Returns whether the workload is running and has an interface on the bridge. */
+  isAttached(id: string): boolean {
+    const entry = this.#entries.get(id);
+    return entry?.state === 'running' && entry.port !== null;
+  }
+
+  /** Returns the workload IDs by port name. */
+  ports(): ReadonlyMap<string, string> {
+    return new Map(
+      [...this.#entries.values()].flatMap(({ id, port }) => (port ? [[port, id]] : [])),
+    );
+  }
+
+  /** Returns whether the workload has exited but still holds its addresses in case it restarts. */
+  isResting(id: string): boolean {
+    return this.#entries.get(id)?.state === 'resting';
+  }
+
+  isDetached(id: string): boolean {
+    return this.#entries.get(id)?.isDetached === true;
+  }
+
+  /** Returns false only if the workload is definitely not running. */
+  mayRun(id: string): boolean {
+    if (!isContainerId(id)) return this.#view.namespaceExists(id);
+    return ['running', null].includes(this.#containerState(id));
+  }
+
+  /** Returns a warning for each container that is running without its addresses. */
+  warnings(): readonly string[] {
+    return [...this.#entries.values()]
+      .filter(({ fault }) => fault !== null)
+      .map(
+        ({ id, fault }) =>
+          `failed to reattach restarted container ${id.slice(0, 12)} (will retry): ${fault}`,
+      );
+  }
+
+  /**
+   * Initialises the registry at startup, and releases workloads that exited while the router was
+   * down.
+   * @param holders The IDs of the workloads that own addresses, mapped to their ports.
+   * @param interfaces The names of the host's interfaces.
+   */
+  begin(
+    holders: ReadonlyMap<string, string | null>,
+    interfaces: ReadonlySet<string>,
+    nowMs: number,
+  ): void {
+    for (const [id, port] of holders) this.expect(id, port ?? undefined);
+    for (const entry of [...this.#entries.values()]) {
+      const hasPort = entry.port !== null && interfaces.has(entry.port);
+      // Forget a missing port. The container may have restarted, and its engine may not be
+      // reachable yet.
+      if (!hasPort) entry.port = null;
+      if (hasPort || (holders.has(entry.id) && this.mayRun(entry.id))) entry.state = 'running';
+      else this.#release(entry);
+    }
+    this.#retryMissing(nowMs);
+  }
+
+  /**
+   * Marks a workload as running, so that its addresses and names are released when it exits.
+   * @param port The workload's port, or null if it has none. If omitted, the port is unchanged.
+   */
+  expect(id: string, port?: string | null | undefined): void {
+    const entry = this.#getOrCreate(id);
+    if (port !== undefined && port !== entry.port) {
+      // Port names are derived from namespace inode numbers, which the kernel reuses immediately.
+      for (const other of this.#entries.values()) if (other.port === port) other.port = null;
+      entry.port = port;
+      this.#actions.push({ type: 'save' });
+    }
+    entry.state = 'running';
+    entry.isDoubtful = false;
+  }
+
+  /** Merges newly attached addresses and names into the workload's attach spec. */
+  addSpec(id: string, given: AttachSpec): void {
+    const entry = this.#getOrCreate(id);
+    const before = entry.spec;
+    entry.isDetached = false;
+    entry.spec = {
+      ...given,
+      cidrs: union(before?.cidrs, given.cidrs),
+      names: union(before?.names, given.names),
+      nameless: [
+        ...(before?.nameless ?? []).filter((cidr) => !given.cidrs.includes(cidr)),
+        ...given.nameless,
+      ],
+      isExact: given.isExact && before?.isExact !== false,
+      hosts: mergeHosts(before?.hosts ?? null, given.hosts),
+    };
+    this.#actions.push({ type: 'save' });
+  }
+
+  /** Records the workload's current routes through this host. */
+  setRoutes(id: string, routes: readonly GatewayRoute[]): void {
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
+    entry.routes = routes;
+    this.#actions.push({ type: 'save' });
+  }
+
+  /**
+   * Records that addresses were removed from a workload.
+   * @param isLast Whether its interface was removed too.
+   */
+  detach(id: string, cidrs: readonly string[], isLast: boolean): void {
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
+    this.#actions.push({ type: 'save' });
+    if (isLast) Object.assign(entry, { port: null, routes: [] });
+    if (isLast && isContainerId(id) && !this.#hasEngine(entry)) this.#entries.delete(id);
+    if (entry.spec === null) return;
+    const left = isLast ? [] : entry.spec.cidrs.filter((cidr) => !cidrs.includes(cidr));
+    entry.isDetached = left.length === 0;
+    entry.spec = entry.isDetached ? null : { ...entry.spec, cidrs: left };
+    if (entry.isDetached) entry.fault = null;
+  }
+
+  /** Handles a container event from an engine. */
+  handleContainer({ kind, id }: Pick<ContainerEvent, 'kind' | 'id'>, nowMs: number): void {
+    if (kind === 'renamed' || kind === 'created') return;
+    const entry = this.#entries.get(id);
+    if (kind !== 'started') this.#actions.push({ type: 'ended', id });
+    if (entry === undefined) return;
+    entry.fault = null;
+    if (kind === 'died') {
+      entry.state = 'resting';
+      entry.endedAtMs = nowMs;
+      entry.portCountsAtMs = nowMs + SHARED_AFTER_MS;
+      return;
+    }
+    entry.isDetached = false;
+    if (kind === 'started') {
+      entry.state = 'running';
+      entry.portCountsAtMs = nowMs;
+      this.#attach(entry);
+    } else {
+      entry.spec = null;
+      this.#release(entry);
+    }
+  }
+
+  /**
+   * Checks which workloads are still running, given the names of all host interfaces. Call this
+   * every few seconds.
+   */
+  handleInterfaces(interfaces: ReadonlySet<string>, nowMs: number): void {
+    for (const entry of [...this.#entries.values()]) {
+      if (entry.state === 'stopped') continue;
+      if (nowMs >= entry.portCountsAtMs)
+        this.#updateLiveness(entry, this.#isRunning(entry, interfaces), nowMs);
+      if (entry.state !== 'resting' || nowMs - entry.endedAtMs <= GRACE_PERIOD_MS) continue;
+      if (!this.#hasEngine(entry)) entry.spec = null;
+      this.#release(entry);
+    }
+    this.#retryMissing(nowMs);
+  }
+
+  /**
+   * Resynchronises the registry after an engine's container list has been read, because events may
+   * have been missed.
+   * @param present The workloads' current CIDRs, by port name.
+   */
+  handleListed(present: ReadonlyMap<string, readonly string[]>, nowMs: number): void {
+    for (const entry of [...this.#entries.values()]) {
+      const { id, spec } = entry;
+      if (!isContainerId(id)) continue;
+      if (entry.engine === null) this.#actions.push({ type: 'save' });
+      entry.engine ??= this.#view.engineOf(id);
+      const state = this.#containerState(id);
+      const own = present.get(entry.port ?? '');
+      // The container's port still exists, so it must belong to an engine that is currently
+      // unreachable.
+      if (state === 'gone' && entry.engine === null && own !== undefined) continue;
+      if (state === 'gone') this.handleContainer({ kind: 'destroyed', id }, nowMs);
+      if (state === 'stopped' && entry.state === 'running') {
+        this.handleContainer({ kind: 'died', id }, nowMs);
+      }
+      if (state !== 'running' || spec === null || entry.attaching !== 'no') continue;
+      // Reattach the container if an address is missing, because another workload could take that
+      // address.
+      if (spec.cidrs.every((cidr) => own?.includes(cidr))) continue;
+      entry.state = 'running';
+      this.#attach(entry);
+    }
+  }
+
+  /**
+   * Handles a successful `attach` action.
+   * @param cidrs The resulting addresses, in the order in which they were requested.
+   */
+  handleAttached(id: string, cidrs: readonly string[], nowMs: number): void {
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
+    if (entry.spec !== null) {
+      const { requested } = entry;
+      const { nameless: unnamed } = entry.spec;
+      const toArguments =
+        entry.attaching === 'anew' ? networksOf : (same: readonly string[]) => same;
+      const args = toArguments(requested);
+      const named = new Set(toArguments(requested.filter((cidr) => !unnamed.includes(cidr))));
+      const nameless = cidrs.filter((_, index) => !named.has(args[index] ?? ''));
+      // Keep any addresses that the user attached in the meantime.
+      const added = entry.spec.cidrs.filter((cidr) => !requested.includes(cidr));
+      entry.spec = {
+        ...entry.spec,
+        cidrs: union(cidrs, added),
+        nameless: union(
+          nameless,
+          added.filter((cidr) => unnamed.includes(cidr)),
+        ),
+      };
+      this.#actions.push({ type: 'save' });
+    }
+    entry.fault = null;
+    this.#endAttach(entry, nowMs);
+  }
+
+  /**
+   * Handles a failed `attach` action. The attach spec is kept, because a later retry may succeed.
+   */
+  handleRefused(id: string, { code, text }: { code: string; text: string }, nowMs: number): void {
+    const entry = this.#entries.get(id);
+    if (entry === undefined) return;
+    const isReplaceable = entry.spec?.isExact === false && entry.attaching === 'as-before';
+    if (isReplaceable && ADDRESS_TAKEN_ERRORS.has(code)) {
+      // Its old addresses were reallocated while it was stopped, so request new ones.
+      entry.attaching = 'anew';
+      this.#requestAttach(entry);
+      return;
+    }
+    // The workload may have been detached or have exited while it was waiting for an address.
+    const isWanted = entry.spec !== null && entry.state === 'running';
+    entry.fault = isWanted && !SILENT_ERRORS.has(code) ? text : null;
+    this.#endAttach(entry, nowMs);
+  }
+
+  /** Returns the next pending action, or null if there is none. */
+  pollAction(): WorkloadRegistryAction | null {
+    return this.#actions.shift() ?? null;
+  }
+
+  #containerState(id: string): ContainerState | null {
+    return this.#view.containerState(id, this.#entries.get(id)?.engine ?? null);
+  }
+
+  /**
+   * Returns whether the container's engine is known. Without one, neither a restart nor a removal
+   * would be reported.
+   */
+  #hasEngine(entry: Entry): boolean {
+    entry.engine ??= this.#view.engineOf(entry.id);
+    return entry.engine !== null;
+  }
+
+  #getOrCreate(id: string): Entry {
+    const known = this.#entries.get(id);
+    if (known !== undefined) {
+      known.engine ??= this.#view.engineOf(id);
+      return known;
+    }
+    const entry: Entry = {
+      id,
+      port: null,
+      engine: this.#view.engineOf(id),
+      spec: null,
+      state: 'running',
+      routes: [],
+      endedAtMs: 0,
+      portCountsAtMs: 0,
+      isDoubtful: false,
+      isDetached: false,
+      attaching: 'no',
+      needsReattach: false,
+      requested: [],
+      fault: null,
+      retryAtMs: 0,
+    };
+    this.#entries.set(id, entry);
+    return entry;
+  }
+
+  #isRunning(entry: Entry, interfaces: ReadonlySet<string>): boolean {
+    const { id, port } = entry;
+    if (port === null) return this.mayRun(id);
+    if (interfaces.has(port)) return true;
+    // Without its port, a workload only counts as running if its engine confirms it.
+    if (!isContainerId(id) || this.#containerState(id) !== 'running') return false;
+    // Forget the port, so that the container still counts as running if its engine stops
+    // responding.
+    entry.port = null;
+    return true;
+  }
+
+  #updateLiveness(entry: Entry, isRunning: boolean, nowMs: number): void {
+    const wasDoubtful = entry.isDoubtful;
+    entry.isDoubtful = !isRunning;
+    if (isRunning) entry.state = 'running';
+    if (isRunning || entry.state === 'resting') return;
+    // Without a port, wait for a second check, because the start event may be delayed.
+    if (entry.port === null && !wasDoubtful) return;
+    entry.state = 'resting';
+    entry.endedAtMs = nowMs;
+    this.#actions.push({ type: 'ended', id: entry.id });
+  }
+
+  #release(entry: Entry): void {
+    const { id, isDetached } = entry;
+    // Only containers keep their spec. A new namespace with the same name is a different workload.
+    const spec = isContainerId(id) ? entry.spec : null;
+    entry.state = 'stopped';
+    entry.port = null;
+    entry.routes = [];
+    entry.fault = null;
+    if (spec === null && !isDetached) this.#entries.delete(id);
+    this.#actions.push({ type: 'release-addresses', id }, { type: 'save' });
+  }
+
+  #attach(entry: Entry): void {
+    if (entry.spec === null) return;
+    entry.needsReattach = entry.attaching !== 'no';
+    if (entry.needsReattach) return;
+    entry.attaching = 'as-before';
+    this.#requestAttach(entry);
+  }
+
+  #requestAttach(entry: Entry): void {
+    const { id, spec, attaching } = entry;
+    if (spec === null) return;
+    entry.requested = spec.cidrs;
+    const addresses = attaching === 'anew' ? networksOf(spec.cidrs) : spec.cidrs;
+    this.#actions.push({ type: 'attach', id, addresses, spec });
+  }
+
+  #endAttach(entry: Entry, nowMs: number): void {
+    entry.attaching = 'no';
+    entry.retryAtMs = nowMs + RETRY_MS;
+    if (entry.needsReattach) this.#attach(entry);
+  }
+
+  #retryMissing(nowMs: number): void {
+    for (const entry of this.#entries.values()) {
+      const isDue = entry.fault !== null && entry.attaching === 'no' && nowMs >= entry.retryAtMs;
+      if (isDue) this.#attach(entry);
+    }
+  }
+}
+
+const networksOf = (cidrs: readonly string[]): string[] => [
+  ...new Set(
+    cidrs.map((cidr) =>
+      cidr.startsWith('net:') ? cidr : `net:${formatCidr(networkOf(parseCidr(cidr)))}`,
+    ),
+  ),
+];
+
+const union = (a: readonly string[] = [], b: readonly string[]): string[] => [
+  ...new Set([...a, ...b]),
+];
+
+function mergeHosts(a: EtcHostsSpec | null, b: EtcHostsSpec | null): EtcHostsSpec | null {
+  if (a === null || b === null) return a ?? b;
+  return { own: a.own || b.own, others: union(a.others, b.others) };
+}

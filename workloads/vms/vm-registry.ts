@@ -1,0 +1,215 @@
+/**
+ * The registry of this host's VMs, which are identified by MAC address. nftables records which IP
+ * addresses each NIC uses on the external ports. The allocator reserves those addresses under the
+ * NIC's ID, even while the VM is shut down.
+ *
+ *    on ── port goes down ──> off ──┬── 30 days pass
+ *    ▲                         │    ├── seen on another host      addresses are released
+ *    └────── seen again ───────┘    └── weave detach
+ *
+ * The addresses themselves are stored only in the allocator. `VmService` drives this class.
+ */
+import { type Cidr, cidrContains, type Ip } from '../../core/ip.js';
+import { formatMac, type Mac, parseMac } from '../../core/mac.js';
+import type { ObservedNic } from '../../host/firewall/port-elements.js';
+import { VM_IDENT_PREFIX } from '../../ipam/interfaces.js';
+
+/** The stored form of a VM. */
+export interface StoredVm {
+  /** The ID under which the VM's addresses are allocated. */
+  readonly id: string;
+  /** The first label of the VM's DNS name, taken from its hostname. Null if unknown. */
+  readonly label: string | null;
+  /** The wall-clock time at which the VM was last seen running. */
+  readonly seenMs: number;
+}
+
+interface Entry {
+  label: string | null;
+  seenMs: number;
+  /**
+   * The index of the port on which the VM was last seen, or null if it has not been seen since
+   * startup.
+   */
+  port: number | null;
+  /** Whether the VM is running on this host. */
+  isOn: boolean;
+}
+
+/** A bridge port that Weave Net did not create. */
+export interface ExternalPort {
+  readonly index: number;
+  /** Whether the port has carrier. */
+  readonly isOn: boolean;
+  /** Whether the port connects a VM, as opposed to a network (NIC, VLAN or bond). */
+  readonly isVm: boolean;
+}
+
+export type VmAction =
+  /** Reserve an address that the VM is using and that is not allocated on this host. */
+  | { readonly type: 'hold'; readonly id: string; readonly address: Ip }
+  /** Report that the NIC is using an address allocated to another local workload. */
+  | { readonly type: 'contest'; readonly address: Ip; readonly mac: Mac }
+  /** Report that the per-port or per-host limit has been reached. */
+  | { readonly type: 'refuse'; readonly port: number }
+  /** Release all of the VM's addresses. */
+  | { readonly type: 'release'; readonly id: string };
+
+/**
+ * How long a stopped VM keeps its addresses. This covers holidays and VMs that run once a month.
+ */
+const RETENTION_MS = 30 * 24 * 3600 * 1000;
+/** Maximum number of VMs per host. Each holds at least one address. */
+export const MAX_VMS = 1000;
+/**
+ * Maximum number of addresses per port. The limit is per port because a VM can forge MAC and IP
+ * addresses, but not its port.
+ */
+export const MAX_ADDRESSES_PER_PORT = 32;
+
+/** A read-only view of this host's allocations. */
+export interface VmAllocationView {
+  readonly holderOf: (address: Ip) => string | null;
+  readonly countOf: (id: string) => number;
+}
+
+export const vmIdForMac = (mac: Mac): string => VM_IDENT_PREFIX + formatMac(mac);
+export const macFromVmId = (id: string): Mac => parseMac(id.slice(VM_IDENT_PREFIX.length));
+export const isVmId = (id: string): boolean => id.startsWith(VM_IDENT_PREFIX);
+
+export class VmRegistry {
+  /** The VMs by ID. BOUNDED by MAX_VMS. */
+  readonly #entries = new Map<string, Entry>();
+  readonly #range: Cidr;
+  readonly #holdings: VmAllocationView;
+
+  /**
+   * Restores the VMs that still hold addresses.
+   * @param range The allocation range.
+   * @param held The IDs of all address owners in the allocator.
+   */
+  constructor(
+    range: Cidr,
+    stored: readonly StoredVm[],
+    held: readonly string[],
+    holdings: VmAllocationView,
+    wallMs: number,
+  ) {
+    this.#range = range;
+    this.#holdings = holdings;
+    const known = new Map(stored.map((machine) => [machine.id, machine]));
+    for (const id of held.filter(isVmId)) {
+      const { label = null, seenMs = wallMs } = known.get(id) ?? {};
+      this.#entries.set(id, { label, seenMs, port: null, isOn: false });
+    }
+  }
+
+  list(): readonly StoredVm[] {
+    return [...this.#entries].map(([id, { label, seenMs }]) => ({ id, label, seenMs }));
+  }
+
+  isOn(id: string): boolean {
+    return this.#entries.get(id)?.isOn === true;
+  }
+
+  /** Returns the index of the port on which the VM was last seen, or null. */
+  portOf(id: string): number | null {
+    return this.#entries.get(id)?.port ?? null;
+  }
+
+  /**
+   * Registers a VM that is about to get a new address over DHCP. Returns false if a limit has been
+   * reached.
+   */
+  admit(id: string, port: number, wallMs: number): boolean {
+    const isReplaced = this.#entries.get(id)?.port === port;
+    if (!isReplaced && !this.#hasRoom(id, this.#usage().get(port))) return false;
+    this.#place(id, port, wallMs);
+    return true;
+  }
+
+  #hasRoom(id: string, used = 0): boolean {
+    // Also apply the limit per MAC address, because a VM can impersonate one on another port.
+    if (Math.max(used, this.#holdings.countOf(id)) >= MAX_ADDRESSES_PER_PORT) return false;
+    return this.#entries.has(id) || this.#entries.size < MAX_VMS;
+  }
+
+  /**
+   * Returns the number of addresses on each port. A NIC that is still waiting for an address counts
+   * as one.
+   */
+  #usage(): Map<number | null, number> {
+    const usage = new Map<number | null, number>();
+    for (const [id, { port }] of this.#entries) {
+      usage.set(port, (usage.get(port) ?? 0) + Math.max(1, this.#holdings.countOf(id)));
+    }
+    return usage;
+  }
+
+  #place(id: string, port: number, wallMs: number): void {
+    const label = this.#entries.get(id)?.label ?? null;
+    this.#entries.set(id, { label, seenMs: wallMs, port, isOn: true });
+  }
+
+  /** Records that a VM was seen, and updates its label unless `label` is null. */
+  note(id: string, label: string | null, wallMs: number): void {
+    const entry = this.#entries.get(id);
+    this.#entries.set(id, {
+      port: null,
+      isOn: false,
+      ...entry,
+      label: label ?? entry?.label ?? null,
+      seenMs: wallMs,
+    });
+  }
+
+  /**
+   * Updates the VMs from the observed NICs, and returns the resulting actions. Call this every
+   * second.
+   * @param ports The external ports, by name.
+   * @param nics The NICs seen in the last few seconds.
+   */
+  update(
+    ports: ReadonlyMap<string, ExternalPort>,
+    nics: readonly ObservedNic[],
+    wallMs: number,
+  ): VmAction[] {
+    const actions: VmAction[] = [];
+    // Place the known VMs first, so that their existing addresses count towards their port's limit.
+    for (const { port, mac } of nics) {
+      const [id, portInfo] = [vmIdForMac(mac), ports.get(port)];
+      if (portInfo?.isVm && portInfo.isOn && this.#entries.has(id)) {
+        this.#place(id, portInfo.index, wallMs);
+      }
+    }
+    const usage = this.#usage();
+    for (const { port, mac, address } of nics) {
+      const portInfo = ports.get(port);
+      if (portInfo === undefined || !cidrContains(this.#range, address)) continue;
+      const id = vmIdForMac(mac);
+      const holder = this.#holdings.holderOf(address);
+      if (holder !== null && holder !== id) actions.push({ type: 'contest', address, mac });
+      if (holder !== null || !portInfo.isVm) continue;
+      const used = usage.get(portInfo.index) ?? 0;
+      if (!this.#hasRoom(id, used)) {
+        actions.push({ type: 'refuse', port: portInfo.index });
+        continue;
+      }
+      usage.set(portInfo.index, used + 1);
+      this.#place(id, portInfo.index, wallMs);
+      actions.push({ type: 'hold', id, address });
+    }
+    const on = new Set([...ports.values()].flatMap((port) => (port.isOn ? port.index : [])));
+    for (const [id, entry] of this.#entries) {
+      entry.isOn &&= entry.port !== null && on.has(entry.port);
+      if (entry.isOn) entry.seenMs = wallMs;
+      else if (wallMs - entry.seenMs > RETENTION_MS) actions.push(this.release(id));
+    }
+    return actions;
+  }
+
+  release(id: string): VmAction {
+    this.#entries.delete(id);
+    return { type: 'release', id };
+  }
+}

@@ -1,0 +1,292 @@
+/**
+ * Tracks the VMs on the bridge, and reserves the addresses that they use so that the allocator does
+ * not assign them to other workloads.
+ *
+ *    nftables: observed NICs ──> VM registry ──> allocator: claim, release ──> other hosts
+ */
+
+import type { AttachmentView } from '../../api/workloads.js';
+import type { Env } from '../../core/env.js';
+import { RequestError } from '../../core/errors.js';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../core/ip.js';
+import { formatIpv4 } from '../../core/ipv4.js';
+import { formatMac, type Mac, parseMac } from '../../core/mac.js';
+import type { HostNetwork } from '../../host/host-network.js';
+import type { HostDeps } from '../../host/linux/host-modules.js';
+import { isVmPort, isWeavePort } from '../../host/linux/interface-names.js';
+import type { IpamRunner } from '../../ipam/io/runner.js';
+import type { AddressProbes } from '../addresses/address-probes.js';
+import type { VmNames } from '../names/vm-names.js';
+import { bridgePorts } from '../registry/bridge-ports.js';
+import type { WorkloadStore } from '../registry/workload-store.js';
+import {
+  type ExternalPort,
+  MAX_ADDRESSES_PER_PORT,
+  MAX_VMS,
+  macFromVmId,
+  type StoredVm,
+  type VmAction,
+  VmRegistry,
+  vmIdForMac,
+} from './vm-registry.js';
+
+export interface VmServiceOptions {
+  readonly bridge: string;
+  /** The allocation range. */
+  readonly range: Cidr;
+  readonly subnet: Cidr;
+}
+
+export interface VmServiceDeps {
+  readonly env: Env;
+  readonly runner: IpamRunner;
+  readonly probes: Pick<AddressProbes, 'findAllOwners'>;
+  readonly host: Pick<HostNetwork, 'portSecurity' | 'reconcile'>;
+  readonly hostDeps: Pick<HostDeps, 'ip' | 'netns'>;
+  /** The VMs' DNS names, or null if DNS is disabled. */
+  readonly names: VmNames | null;
+  readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch' | 'flush'>;
+}
+
+/** How long to probe for a VM that has disappeared, in case it has migrated to another host. */
+const MIGRATION_WINDOW_MS = 30_000;
+/** The interval between conflict checks. It is longer than a VM migration takes. */
+const REVIEW_MS = 10_000;
+/**
+ * How long a VM's name is kept after it disappears, so that its new host can take the name over.
+ */
+const NAME_GRACE_MS = 5_000;
+
+export class VmService {
+  readonly #options: VmServiceOptions;
+  readonly #deps: VmServiceDeps;
+  readonly #machines: VmRegistry;
+  #isFirst = true;
+  /** The MAC addresses that were also active on another host at the last check. */
+  #duplicateMacs: readonly Mac[] = [];
+  /** The names of the external ports at the last poll, separated by spaces. */
+  externalPortNames = '';
+  /** The indexes of the ports on which an address was refused. */
+  #refused = new Set<number>();
+
+  /** Construct the service after the allocator has started. */
+  constructor(options: VmServiceOptions, deps: VmServiceDeps) {
+    this.#options = options;
+    this.#deps = deps;
+    const { runner, workloadStore } = deps;
+    const { clock, scheduler } = deps.env;
+    this.#machines = new VmRegistry(
+      options.range,
+      workloadStore.loaded.machines,
+      runner.list().map(({ ident }) => ident),
+      { holderOf: (address) => runner.holderOf(address), countOf: (id) => this.#held(id).length },
+      clock.wallMs(),
+    );
+    workloadStore.keep('machines', () => [...this.#machines.list()]);
+    scheduler.every(1000, 'VM poll', () => this.#poll());
+    scheduler.every(REVIEW_MS, 'VM address conflict check', () => this.#review());
+  }
+
+  /** Returns all VMs that hold addresses on this host, including those that are shut down. */
+  list(): readonly AttachmentView[] {
+    return this.#machines.list().map(({ id, label }) => {
+      const mac = formatMac(macFromVmId(id));
+      const isOff = !this.#machines.isOn(id);
+      const cidrs = this.#held(id).map(formatCidr);
+      return { target: label ?? mac, container: null, mac, cidrs, ...(isOff && { isOff }) };
+    });
+  }
+
+  /**
+   * Releases the addresses of a VM that is shut down, and returns them. Returns null if there is no
+   * such VM.
+   * @param target The VM's name or MAC address.
+   * @throws {RequestError} `machine-on` if the VM is still running.
+   */
+  async release(target: string): Promise<readonly string[] | null> {
+    const found = this.list().find((one) => one.target === target || one.mac === target);
+    if (found === undefined) return null;
+    if (found.isOff !== true) {
+      const text = `${target} is still using its address; shut it down or detach its NIC from the bridge first`;
+      throw new RequestError('machine-on', text, 409);
+    }
+    this.#perform(this.#machines.release(vmIdForMac(parseMac(found.mac))));
+    await this.#deps.runner.flush();
+    await this.#deps.workloadStore.flush();
+    return found.cidrs;
+  }
+
+  /** Records that a VM was seen in a DHCP exchange, along with its hostname if it sent one. */
+  note(card: Mac, label: string | null): void {
+    this.#machines.note(vmIdForMac(card), label, this.#deps.env.clock.wallMs());
+    this.#deps.workloadStore.touch();
+  }
+
+  /**
+   * Returns whether the per-port and per-host limits allow the VM to get a DHCP address.
+   * @param port The interface index of the VM's port.
+   */
+  admit(card: Mac, port: number): boolean {
+    const isAdmitted = this.#machines.admit(vmIdForMac(card), port, this.#deps.env.clock.wallMs());
+    if (!isAdmitted) this.#refused.add(port);
+    return isAdmitted;
+  }
+
+  /** Whether this host has any external ports or known VMs. */
+  get isNeeded(): boolean {
+    return this.externalPortNames !== '' || this.#machines.list().length > 0;
+  }
+
+  /** Returns the index of the port on which a MAC address was last seen, or null. */
+  portOf(card: Mac): number | null {
+    return this.#machines.portOf(vmIdForMac(card));
+  }
+
+  /**
+   * Returns the MAC addresses of local VMs seen in the last few seconds, mapped to their port
+   * indexes.
+   */
+  localVmPorts(): ReadonlyMap<Mac, number> {
+    const ports = this.#ports();
+    const cards = ports.size === 0 ? [] : this.#deps.host.portSecurity.observedNics();
+    return new Map(
+      cards.flatMap(({ port, mac }) => {
+        const portInfo = ports.get(port);
+        return portInfo?.isVm ? [[mac, portInfo.index]] : [];
+      }),
+    );
+  }
+
+  async #poll(): Promise<void> {
+    const { host, names } = this.#deps;
+    const { clock } = this.#deps.env;
+    const ports = this.#ports();
+    const present = [...ports.keys()].join(' ');
+    // Update the firewall first, because it can only rate-limit ports that it knows about.
+    if (present !== this.externalPortNames) await host.reconcile();
+    this.externalPortNames = present;
+    const cards = present === '' ? [] : host.portSecurity.observedNics();
+    const actions = this.#machines.update(ports, cards, clock.wallMs());
+    for (const action of actions) this.#perform(action);
+    const isStored = ({ type }: VmAction): boolean => type === 'hold' || type === 'release';
+    if (actions.some(isStored)) this.#deps.workloadStore.touch();
+    this.#reportRefused(ports);
+    for (const { id, label, seenMs } of names === null ? [] : this.#machines.list()) {
+      const isThere = this.#machines.isOn(id) || clock.wallMs() - seenMs < NAME_GRACE_MS;
+      const addresses = isThere ? this.#held(id).map(({ address }) => address) : [];
+      names?.set(id, label, addresses);
+    }
+    await this.#detectMigrations();
+  }
+
+  /**
+   * Warns about ports that exceeded a limit. The warning stays until the port goes down, because
+   * the VM keeps using the refused address.
+   */
+  #reportRefused(ports: ReadonlyMap<string, ExternalPort>): void {
+    const refused = [...ports].filter(([, { index, isOn }]) => isOn && this.#refused.has(index));
+    this.#refused = new Set(refused.map(([, { index }]) => index));
+    const text = `the VM on port ${refused.map(([name]) => name).join(', ')} exceeds the limit of ${MAX_ADDRESSES_PER_PORT} addresses per port or ${MAX_VMS} NICs per host, so further addresses are neither reserved nor offered by DHCP. Use addresses outside --ipalloc-range, or detach the unused NICs listed by 'weave ps'`;
+    this.#deps.env.health.set('VM address limit', refused.length === 0 ? null : text);
+  }
+
+  #ports(): ReadonlyMap<string, ExternalPort> {
+    const { bridge } = this.#options;
+    const { ip, netns } = this.#deps.hostDeps;
+    // Check sysfs first, because most hosts have no external ports and listing all interfaces is
+    // slow.
+    if (bridgePorts(bridge)?.every(isWeavePort) !== false) return new Map();
+    const links = ip.links(netns.host).filter((link) => link.master === bridge);
+    return new Map(
+      links
+        .filter(({ name }) => !isWeavePort(name))
+        .map((link) => {
+          const { name, index, carrier } = link;
+          return [name, { index, isOn: carrier, isVm: isVmPort(link) }];
+        }),
+    );
+  }
+
+  #perform(action: VmAction): void {
+    const { runner, names } = this.#deps;
+    const { clock } = this.#deps.env;
+    const { subnet, range } = this.#options;
+    switch (action.type) {
+      case 'hold': {
+        const { id, address } = action;
+        const { prefixLength } = cidrContains(subnet, address) ? subnet : range;
+        runner.adopt(id, { address, prefixLength });
+        // Reuse the VM's existing name, in case it has migrated from another host.
+        if (names !== null) this.#machines.note(id, names.labelOf(id), clock.wallMs());
+        return;
+      }
+      case 'contest':
+        runner.recordUnmanaged(action);
+        return;
+      case 'refuse':
+        this.#refused.add(action.port);
+        return;
+      case 'release':
+        names?.set(action.id, null, []);
+        void runner.release(action.id);
+    }
+  }
+
+  /**
+   * Probes VMs that recently disappeared, in case they have migrated. The ARP reply also makes the
+   * new host claim the address, after which it is released here.
+   */
+  async #detectMigrations(): Promise<void> {
+    const { runner, probes } = this.#deps;
+    const { clock } = this.#deps.env;
+    const nowMs = clock.wallMs();
+    const isWanted = ({ id, seenMs }: StoredVm): boolean =>
+      !this.#machines.isOn(id) && (this.#isFirst || nowMs - seenMs < MIGRATION_WINDOW_MS);
+    const gone = this.#machines.list().filter(isWanted);
+    this.#isFirst = false;
+    const follow = async ({ id }: StoredVm): Promise<void> => {
+      const [first] = this.#held(id);
+      const users = first === undefined ? [] : await probes.findAllOwners(first.address);
+      const isElsewhere =
+        users.includes(macFromVmId(id)) && !this.localVmPorts().has(macFromVmId(id));
+      const isLeft = first === undefined || (isElsewhere && isShared(runner, first.address));
+      if (isLeft) this.#perform(this.#machines.release(id));
+    };
+    await Promise.all(gone.map(follow));
+  }
+
+  /** Resolves or reports VM addresses that are also allocated on other hosts. */
+  async #review(): Promise<void> {
+    const { runner, probes } = this.#deps;
+    const { health } = this.#deps.env;
+    const { moved, duplicates } = runner.status();
+    const left = moved.filter(({ ident }) => !this.#machines.isOn(ident));
+    for (const { ident, cidr } of left) await runner.free(ident, formatIpv4(cidr.address));
+    const duplicateMacs = moved.flatMap(({ ident }) =>
+      this.#machines.isOn(ident) ? macFromVmId(ident) : [],
+    );
+    // Only report duplicates that persist, because a migrating VM briefly appears on both hosts.
+    const lasting = duplicateMacs.filter((mac) => this.#duplicateMacs.includes(mac));
+    this.#duplicateMacs = duplicateMacs;
+    health.set(
+      'duplicate VM MAC addresses',
+      lasting.map(
+        (mac) =>
+          `a VM on this host and a VM on another host share the MAC address ${formatMac(mac)}, and therefore the same IP address; change the MAC address of one of them`,
+      ),
+    );
+    for (const { ident, cidr } of duplicates.filter((one) => this.#machines.isOn(one.ident))) {
+      const address = formatIpv4(cidr.address);
+      // The VM may have obtained a different address over DHCP in the meantime.
+      const isUsed = (await probes.findAllOwners(address)).includes(macFromVmId(ident));
+      if (!isUsed) await runner.free(ident, address);
+    }
+  }
+
+  #held(id: string): readonly Cidr[] {
+    return this.#deps.runner.lookup(id, this.#options.range);
+  }
+}
+
+const isShared = (runner: IpamRunner, address: Ip): boolean =>
+  runner.status().moved.some(({ cidr }) => formatIpv4(cidr.address) === address);
