@@ -125,13 +125,20 @@ export async function canRejoinWithNewPassword(
 
 async function anyRouterRuns({ nodes, running }: PasswordContext): Promise<boolean> {
   if (await running.isRunning()) return true;
-  const probes = ((await nodes()) ?? []).slice(0, MAX_PROBED_NODES).map(acceptsConnections);
+  const probes = ((await nodes()) ?? [])
+    .slice(0, MAX_PROBED_NODES)
+    .map((node) => acceptsConnections(node));
   return (await Promise.all(probes)).includes(true);
 }
 
-function acceptsConnections(host: string): Promise<boolean> {
+/**
+ * Returns whether a node accepts TCP connections on the router's port.
+ * @param address An IPv4 address, or an IPv6 address in brackets, as in a list of peers.
+ */
+export function acceptsConnections(address: string, port = BASE_PORT): Promise<boolean> {
+  const host = address.replace(/^\[(.*)\]$/, '$1');
   return new Promise((resolve) => {
-    const socket = connect({ host, port: BASE_PORT, timeout: CONNECT_TIMEOUT_MS });
+    const socket = connect({ host, port, timeout: CONNECT_TIMEOUT_MS });
     const end = (isUp: boolean): void => {
       socket.destroy();
       resolve(isUp);
