@@ -132,7 +132,7 @@ test('lane reports refresh a MAC table entry, but change its peer only when flag
   const { plane } = network.addNode(A);
   plane.setForwarding({ peers: new Set([A, B, C]), unicast: new Map(), broadcast: new Map() });
   const hear = (peer: PeerName, isMove: boolean): readonly PeerName[] => {
-    plane.learnFromLane({ mac: MAC_B, peer, isMove: isNews }, network.nowMs);
+    plane.learnFromLane({ mac: MAC_B, peer, isMove: isMove }, network.nowMs);
     return plane.status(network.nowMs).macs.map((entry) => entry.peer);
   };
   assert.deepEqual(hear(B, true), [B]);
