@@ -8,7 +8,9 @@ import { ACTIVE_INTERVAL_MS } from '../mesh/overlay.js';
 
 export class ActivePeers {
   readonly #onActive: (peer: PeerName) => void;
-  /** When each peer was last reported as active. BOUNDED by the number of known peers. */
+  /**
+   * The time at which each peer was last reported as active. BOUNDED by the number of known peers.
+   */
   readonly #reportedMs = new Map<PeerName, number>();
   /** Cache of the most recent peer, because consecutive frames usually belong to the same flow. */
   #lastPeer = -1;

@@ -76,7 +76,10 @@ export interface DataPlaneOptions {
    * false.
    */
   readonly floodsArp?: boolean;
-  /** Lane number. The default, 0, is the primary data plane. */
+  /**
+   * Index of this data plane thread: 0 (the default) for the primary thread, or 1 and up for a lane
+   * (an additional thread).
+   */
   readonly lane?: number;
 }
 
@@ -84,7 +87,10 @@ export interface DataPlaneDeps extends AeadCiphers {
   readonly datagrams: DatagramPort;
   readonly tap: TapPort;
   readonly secretbox: Secretbox;
-  /** MAC lookup that a lane uses instead of its own MAC table. */
+  /**
+   * The shared MAC table lookup. Set only for lanes (additional data plane threads), which keep no
+   * MAC table.
+   */
   readonly laneMacs?: MacLookup;
   readonly log?: Logger;
   /** High-resolution clock for RTT measurements. Defaults to the timestamp of the current call. */
@@ -92,12 +98,15 @@ export interface DataPlaneDeps extends AeadCiphers {
 }
 
 /**
- * Maximum number of send rounds per flush. Sending can trigger more sending: for example, a probe
- * that fails with EMSGSIZE triggers a smaller probe.
+ * Maximum number of send passes per flush. One send can cause another: for example, a probe that
+ * fails with EMSGSIZE is followed by a smaller probe.
  */
 const MAX_FLUSH_ROUNDS = 8;
 const EMSGSIZE = 90;
-/** Added to the peer name to flip its top bit, which gives the IGMP querier's MAC address. */
+/**
+ * Offset that flips the top bit of the local peer name. The result is the IGMP querier's MAC
+ * address.
+ */
 const QUERIER_MAC_OFFSET = 2 ** 47;
 /**
  * Rate limit for notifying source peers that their end-to-end encrypted frames exceed a link's MTU.
@@ -198,10 +207,10 @@ export class DataPlane {
       { ...common, tap, forwarding, routes, pairs, preciseMs: this.#preciseMs, loops },
     );
     this.#dispatcher = dispatcher;
-    const onAnswer: IcmpErrorSink = (buffer, frameBytes, source, destination) =>
+    const onIcmpError: IcmpErrorSink = (buffer, frameBytes, source, destination) =>
       dispatcher.handleIcmpError(buffer, frameBytes, source, destination, this.#nowMs);
-    forwarding.onIcmpError = onAnswer;
-    peerSealer.onIcmpError = onAnswer;
+    forwarding.onIcmpError = onIcmpError;
+    peerSealer.onIcmpError = onIcmpError;
     forwarding.onSealedTooBig = (source, destination, mtu) => {
       if (!this.#tooBigReports.tryTake(this.#nowMs)) return;
       this.#events.push({ type: 'pair-too-big', source, destination, mtu });
@@ -220,7 +229,8 @@ export class DataPlane {
 
   /** Installs an end-to-end key for a relayed peer. See `Overlay.setPairKey`. */
   setPairKey(peer: PeerName, key: PairKey, nowMs: number): void {
-    // All lanes would share this key, so only the primary data plane uses it to avoid nonce reuse.
+    // // Only the primary data plane thread uses end-to-end keys. Sharing a key between threads
+    // would cause nonce reuse.
     if (this.#lane > 0) return;
     this.#nowMs = nowMs;
     this.#pairs.install(peer, key, nowMs);
@@ -355,13 +365,15 @@ export class DataPlane {
   }
 
   /** Starts mirroring learnt MAC addresses to the shared table that lanes read. */
-  shareMacs(copy: MacObserver): void {
-    this.#macs.addObserver(copy);
+  shareMacs(observer: MacObserver): void {
+    this.#macs.addObserver(observer);
   }
 
-  /** Updates the MAC table with a source address that a lane has seen. */
-  learnFromLane({ mac, peer, isMove: isNews }: ObservedMac, nowMs: number): void {
-    if (!isNews && this.#macs.lookup(mac) !== peer) return;
+  /**
+   * Updates the MAC table with a source address seen by a lane (an additional data plane thread).
+   */
+  learnFromLane({ mac, peer, isMove }: ObservedMac, nowMs: number): void {
+    if (!isMove && this.#macs.lookup(mac) !== peer) return;
     if (peer === this.#localPeer) this.#macs.learnLocal(mac, nowMs);
     else if (this.#routes.isKnown(peer)) this.#macs.learnRemote(mac, peer, nowMs);
   }
@@ -392,8 +404,9 @@ export class DataPlane {
   }
 
   /**
-   * Forwards a GSO frame and returns its cost in frames. Returns 0 if the frame was not handled, in
-   * which case the caller must segment it and pass each segment to `handleFrame`.
+   * Forwards a GSO frame and returns the number of frames to charge against the burst limit.
+   * Returns 0 if the frame was not handled. The caller must then segment it and pass each segment
+   * to `handleFrame`.
    */
   handleGsoFrame(frame: GsoFrame, nowMs: number): number {
     this.#nowMs = nowMs;
@@ -402,8 +415,8 @@ export class DataPlane {
 
   /**
    * Decrypts a UDP GRO batch in place where possible. All datagrams but the last are `segmentBytes`
-   * long. Returns one `DecryptResult` result per datagram, valid until the next call. The caller must
-   * still pass each datagram and its result to `handleDatagram`.
+   * long. Returns one `DecryptResult` per datagram, in an array that the next call overwrites. The
+   * caller must still pass each datagram and its result to `handleDatagram`.
    */
   openBatch(buffer: Uint8Array, offset: number, bytes: number, segmentBytes: number): Uint8Array {
     const results = this.#opened.fill(DecryptResult.notTried);
@@ -459,7 +472,8 @@ export class DataPlane {
     if (this.#watch !== null && nowMs >= this.#watch.atMs) this.#watchLinks(nowMs);
     const intervalMs = this.#probeIntervalMs;
     const links = [...this.#links.values()];
-    // Each probe wakes this thread twice, so send the probes for all links together.
+    // // Send the probes for all links together, because each separate probe would wake this thread
+    // twice.
     const isProbing = links.some(({ meter }) => meter.isDue(nowMs));
     const probesUntilMs = isProbing ? nowMs + intervalMs / 2 : nowMs;
     for (const link of links) {
@@ -539,8 +553,8 @@ export class DataPlane {
   }
 
   /** Sends an IGMP or MLD query to local workloads. */
-  sendMulticastQuery(question: GroupQuery): void {
-    const query = buildMembershipQuery(question, this.#querierMac);
+  sendMulticastQuery(groupQuery: GroupQuery): void {
+    const query = buildMembershipQuery(groupQuery, this.#querierMac);
     if (!this.#tap.write(query, 0, query.length, false)) this.#counters.drop(DropReason.tapRefused);
   }
 
@@ -553,8 +567,8 @@ export class DataPlane {
   }
 
   /**
-   * Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. They are
-   * by default.
+   * Sets whether IGMP and MLD reports from other hosts are delivered to local workloads. Delivery
+   * is enabled by default.
    */
   setReportDelivery(isWanted: boolean): void {
     this.#groups.deliversReports = isWanted;
@@ -593,7 +607,7 @@ export class DataPlane {
   }
 
   /**
-   * Sends the frames that were queued for a peer's end-to-end key. The frames are routed again,
+   * Sends the frames that were waiting for a peer's end-to-end key. The frames are routed again,
    * because the peer may have become a direct neighbour in the meantime.
    */
   #sendWaiting(peer: PeerName): void {
@@ -608,7 +622,7 @@ export class DataPlane {
     }
   }
 
-  /** Floods the unicast ARP and NDP requests that have timed out. */
+  /** Broadcasts the ARP and NDP requests that were sent as unicast and got no reply in time. */
   #floodUnansweredArp(nowMs: number): void {
     const wasHeard = (mac: number): boolean => this.#macs.takeSeen(mac, nowMs);
     for (;;) {

@@ -15,7 +15,8 @@ export const DropReason = {
   /** The destination is on this host, so the bridge has already delivered the frame. */
   localDestination: 4,
   /**
-   * The captured frame has a remote source MAC address, so the bridge reflected an injected frame.
+   * The captured frame has a remote source MAC address, which means that the bridge sent an
+   * injected frame back.
    */
   macReflected: 5,
   /** There is no route to the destination, or no neighbour to broadcast to. */
@@ -30,11 +31,14 @@ export const DropReason = {
   tooBigAnswered: 10,
   /** The packet exceeds the path MTU, but ICMP rules forbid sending an error for it. */
   tooBigSilent: 11,
-  /** The frame exceeds the maximum datagram size for its DF class. */
+  /**
+   * The frame is too large for a datagram. The limit depends on whether the datagram has the DF bit
+   * set.
+   */
   exceedsDatagram: 12,
   /** The IPv4 packet cannot be fragmented because it is truncated or the MTU is too small. */
   notFragmentable: 13,
-  /** The next hop is the neighbour that sent the frame. */
+  /** Forwarding the frame would send it back to the neighbour that it came from. */
   returnsToSender: 14,
   /** The received frame lists this host as its source peer. */
   sourceIsSelf: 15,
@@ -50,7 +54,10 @@ export const DropReason = {
   recordTruncated: 21,
   /** The datagram has 1 to 13 extra bytes after its last record. */
   trailingBytes: 22,
-  /** A control frame was not sent directly from the neighbour to this host. */
+  /**
+   * A control frame was relayed or addressed to another peer. Control frames must come directly
+   * from a neighbour.
+   */
   specialMisdirected: 23,
   /** A heartbeat has the wrong connection UID or came from a disallowed address. */
   heartbeatMismatch: 24,
@@ -85,7 +92,10 @@ export const DropReason = {
   looping: 38,
   /** The end-to-end key for a relayed peer was not negotiated in time (relayed-pairs.ts). */
   noPairKey: 39,
-  /** A lane received a frame that is not unicast from the neighbour to this host. */
+  /**
+   * A lane (an additional data plane thread) received a broadcast, multicast or relayed frame.
+   * Lanes handle only direct unicast.
+   */
   notForLane: 40,
 } as const;
 

@@ -29,8 +29,8 @@ export class InboundPipeline {
   }
 
   /**
-   * Processes one datagram. Returns its link if the link may now have pending actions, or null
-   * otherwise.
+   * Processes one datagram. Returns the sender's link if the datagram may have queued actions on
+   * that link, or null otherwise.
    */
   handleDatagram(datagram: ReceivedDatagram): Link | null {
     const { routes, dispatcher, secretbox, counters } = this.#deps;

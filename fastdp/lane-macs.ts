@@ -1,6 +1,6 @@
 /**
- * A lane's view of the MAC table. The primary data plane owns the table. A lane reads a shared copy
- * and reports the source addresses that it sees.
+ * MAC table access for a lane (an additional data plane thread). The primary thread owns the table.
+ * A lane reads a shared copy, and reports the source addresses that it sees to the primary thread.
  */
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
@@ -9,13 +9,13 @@ import type { MacLookup } from './mac-table.js';
 /** Read-only access to the primary data plane's MAC table. */
 export type ReadonlyMacTable = Pick<MacLookup, 'changes' | 'lookup'>;
 
-/** A source MAC address that a lane has seen, and the peer that it came from. */
+/** A source MAC address seen by an additional data plane thread, and the peer that it came from. */
 export interface ObservedMac {
   readonly mac: number;
   readonly peer: PeerName;
   /**
-   * Whether this contradicts the MAC table. Other reports only refresh an entry, so a late report
-   * cannot undo a move.
+   * Whether the address was seen at a different peer than the MAC table lists. If false, the report
+   * only refreshes the entry, so a delayed report cannot undo a move.
    */
   readonly isMove: boolean;
 }
@@ -32,8 +32,8 @@ const MAX_KNOWN = 16_384;
 const REFRESH_MS = 60_000;
 const MOVE_REPORT_MS = 100;
 /**
- * Rate limit for reports. They pass through the main thread, which a MAC flooding attack could
- * otherwise overload.
+ * Rate limit for reporting MAC addresses. Reports pass through the main thread, so a MAC flooding
+ * attack could otherwise overload that thread.
  */
 const REPORTS = { capacity: 1024, refillMs: 5 };
 
@@ -60,8 +60,8 @@ export class LaneMacs implements MacLookup {
   }
 
   /**
-   * Refreshes a local address. Always returns true, because only frames from known local addresses
-   * are steered to a lane.
+   * Refreshes a local MAC address. Always returns true, because this thread only receives frames
+   * from known local addresses.
    */
   learnLocal(mac: number, nowMs: number): boolean {
     this.#report(this.#find(mac), mac, this.#localPeer, false, nowMs);
@@ -88,10 +88,10 @@ export class LaneMacs implements MacLookup {
     return known;
   }
 
-  #report(known: CacheEntry, mac: number, peer: PeerName, isNews: boolean, nowMs: number): void {
-    if (nowMs - known.reportedMs < (isNews ? MOVE_REPORT_MS : REFRESH_MS)) return;
+  #report(known: CacheEntry, mac: number, peer: PeerName, isMove: boolean, nowMs: number): void {
+    if (nowMs - known.reportedMs < (isMove ? MOVE_REPORT_MS : REFRESH_MS)) return;
     if (!this.#reports.tryTake(nowMs)) return;
     known.reportedMs = nowMs;
-    this.#onHeard({ mac, peer, isMove: isNews });
+    this.#onHeard({ mac, peer, isMove });
   }
 }

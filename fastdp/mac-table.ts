@@ -29,10 +29,9 @@ const MAX_AGE_MS = 10 * 60_000;
 const REFRESH_MS = 60_000;
 const SCAN_MS = 60_000;
 /**
- * How long a remote address must be silent before a captured frame can move it to this host. Such a
- * frame is either a reflection of an injected frame, which returns within milliseconds, or comes
- * from a workload that has moved here. outbound.ts detects most moves sooner by checking the
- * frame's contents.
+ * How long a remote MAC address must be silent before a captured frame can move it to this host.
+ * The delay filters out injected frames that the bridge sends back, which return within
+ * milliseconds. outbound.ts detects most real moves sooner by checking the frame's contents.
  */
 export const TAKEOVER_GUARD_MS = 2_000;
 /**
@@ -63,7 +62,10 @@ export interface MacObserver {
   takeSeen?(mac: number): boolean;
 }
 
-/** The MAC table methods that the pipeline uses. Lanes use the implementation in lane-macs.ts. */
+/**
+ * The MAC table methods that the pipeline uses. Additional data plane threads use the
+ * implementation in lane-macs.ts.
+ */
 export type MacLookup = Pick<MacTable, 'changes' | 'lookup' | 'learnLocal' | 'learnRemote'> &
   Partial<Pick<MacTable, 'moveHere' | 'takeSeen'>>;
 
@@ -71,11 +73,12 @@ interface MacEntry {
   readonly mac: number;
   peer: PeerName;
   /**
-   * When the address was last seen, updated at most once a minute. Used for ageing and eviction.
+   * The time at which the address was last seen, updated at most once a minute. Used for ageing and
+   * eviction.
    */
   seenMs: number;
   /**
-   * When the last frame arrived from the remote peer, excluding flow cache hits. See
+   * The time at which the last frame arrived from the remote peer, excluding flow cache hits. See
    * TAKEOVER_GUARD_MS.
    */
   remoteFrameMs: number;
@@ -100,14 +103,20 @@ export class MacTable {
   /** Per-peer rate limits for learning. BOUNDED by the number of peers in the topology. */
   readonly #newMacs = new Map<PeerName, TokenBucket>();
   #scanAtMs: number | null = null;
-  /** Cached result of `nextTimeout`, which is called every round but changes only once a minute. */
+  /**
+   * Cached result of `nextTimeout`. The method is called on every loop iteration, but its result
+   * changes only once a minute.
+   */
   #scan: Timeout | null = null;
   #moves = 0;
   /** Addresses that keep moving between two peers. BOUNDED by MAX_CONTESTED. */
   readonly #contested = new Map<number, FlappingMac & { readonly atMs: number }>();
   #changes = 0;
   #notLearnt = 0;
-  /** Observers that mirror the table to the kernel fast path and to lanes. */
+  /**
+   * Observers that mirror the table to the kernel fast path and to the additional data plane
+   * threads.
+   */
   readonly #observers: MacObserver[] = [];
   /** Called when an address first appears on the local bridge or moves to it. */
   onArrival: (mac: number, nowMs: number) => void = () => {};
@@ -156,7 +165,7 @@ export class MacTable {
 
   /**
    * Learns the source address of a captured frame. Returns false if the address belongs to a remote
-   * peer and the frame should be dropped as a reflection.
+   * peer. The bridge has then probably sent back an injected frame, and the caller should drop it.
    */
   learnLocal(mac: number, nowMs: number): boolean {
     const entry = this.#entryFor(mac, this.#localPeer, nowMs);
@@ -318,9 +327,9 @@ export class MacTable {
   }
 
   #makeRoom(peer: PeerName): void {
-    const own = this.#byPeer.get(peer);
-    if (own !== undefined && own.size >= this.#maxMacsPerPeer) {
-      this.#evictOldest(own);
+    const peerEntries = this.#byPeer.get(peer);
+    if (peerEntries !== undefined && peerEntries.size >= this.#maxMacsPerPeer) {
+      this.#evictOldest(peerEntries);
       return;
     }
     if (this.#macs.size < this.#maxMacs) return;

@@ -20,7 +20,10 @@ export interface OutboundDeps {
   readonly macs: MacLookup;
   readonly forwarding: FrameForwarding;
   readonly counters: DataPlaneCounters;
-  /** Records the frames that were recently flooded to the bridge, for detecting reflections. */
+  /**
+   * Records the frames that were recently flooded to the bridge, to detect when the bridge sends
+   * them back.
+   */
   readonly loops: LoopGuard;
 }
 
@@ -31,7 +34,7 @@ export class OutboundPipeline {
   readonly #counters: DataPlaneCounters;
   readonly #loops: LoopGuard;
   readonly #frame = new Frame();
-  readonly #run = new OutboundFlowCache();
+  readonly #flowCache = new OutboundFlowCache();
   readonly #segments = new SegmentLimit();
   /** Destination of the cached flow. */
   readonly #target = new SendTarget();
@@ -47,7 +50,7 @@ export class OutboundPipeline {
 
   /** Invalidates the flow cache. Call this before peers or addresses change. */
   endRun(): void {
-    this.#run.end();
+    this.#flowCache.end();
   }
 
   /** Forwards a captured frame. Returns `none` on success, or the drop reason. */
@@ -55,12 +58,12 @@ export class OutboundPipeline {
     const frame = this.#frame;
     const target = this.#target;
     this.#counters.framesCaptured += 1;
-    if (this.#run.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
+    if (this.#flowCache.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
       parseFrame(frame, buffer, offset, frameBytes);
       frame.mayBePartial = true;
       return this.#forwarding.sendTo(target, frame);
     }
-    this.#run.end();
+    this.#flowCache.end();
     let reason = captureFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
     if (reason === DropReason.macReflected && this.#hasMoved(frame, nowMs)) {
       this.#macs.moveHere?.(frame.sourceMac, nowMs);
@@ -68,14 +71,15 @@ export class OutboundPipeline {
     }
     if (reason !== DropReason.none) return this.#counters.drop(reason);
     const result = this.#forwarding.forward(target, frame, nowMs);
-    if (target.link !== null) this.#run.begin(buffer, offset, nowMs, this.#macs.changes);
+    if (target.link !== null) this.#flowCache.begin(buffer, offset, nowMs, this.#macs.changes);
     return result;
   }
 
   /**
-   * Returns true if a captured frame with a remote source address is not a reflection, meaning that
-   * the address has moved here. This cannot wait for the remote host to go silent, because VRRP
-   * routers briefly share an address and need each other's frames to elect a master.
+   * Returns true if a captured frame shows that a remote MAC address has moved to this host.
+   * Returns false if the bridge may just have sent back an injected frame. The move must be
+   * detected immediately, because VRRP routers briefly share an address and need each other's
+   * frames to elect a master.
    */
   #hasMoved(frame: Frame, nowMs: number): boolean {
     const isForOthers = this.#macs.lookup(frame.destinationMac) !== this.#localPeer;
@@ -83,31 +87,32 @@ export class OutboundPipeline {
   }
 
   /**
-   * Forwards a GSO frame with a single lookup for all of its segments, and returns its cost in
-   * frames. Returns 0 if the caller must segment the frame and forward the segments individually.
+   * Forwards a GSO frame with a single lookup for all of its segments. Returns the number of frames
+   * to charge against the burst limit, or 0 if the caller must segment the frame and forward the
+   * segments individually.
    */
-  handleGsoFrame(large: GsoFrame, nowMs: number): number {
-    const limit = this.#segments.check(large, nowMs);
+  handleGsoFrame(gsoFrame: GsoFrame, nowMs: number): number {
+    const limit = this.#segments.check(gsoFrame, nowMs);
     if (limit !== DropReason.none) {
       this.#counters.drop(limit);
       return 1;
     }
     const frame = this.#frame;
-    const { buffer, offset, headerBytes, segmentBytes, payloadBytes } = large;
+    const { buffer, offset, headerBytes, segmentBytes, payloadBytes } = gsoFrame;
     const frameBytes = headerBytes + Math.min(segmentBytes, payloadBytes);
     const target = this.#target;
-    if (this.#run.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
+    if (this.#flowCache.continues(buffer, offset, frameBytes, nowMs, this.#macs.changes)) {
       parseFrame(frame, buffer, offset, frameBytes);
       frame.mayBePartial = true;
     } else {
-      this.#run.end();
+      this.#flowCache.end();
       const reason = captureFrame(frame, buffer, offset, frameBytes, this.#macs, nowMs);
       if (reason !== DropReason.none) return 0;
       if (!this.#forwarding.findLink(target, frame.destinationMac, nowMs)) return 0;
-      this.#run.begin(buffer, offset, nowMs, this.#macs.changes);
+      this.#flowCache.begin(buffer, offset, nowMs, this.#macs.changes);
     }
-    if (!this.#forwarding.sendLargeTo(target, frame, large)) return 0;
-    this.#counters.framesCaptured += large.count;
-    return large.count;
+    if (!this.#forwarding.sendLargeTo(target, frame, gsoFrame)) return 0;
+    this.#counters.framesCaptured += gsoFrame.count;
+    return gsoFrame.count;
   }
 }

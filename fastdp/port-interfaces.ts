@@ -25,23 +25,29 @@ export interface DatagramPort {
    */
   readonly arena: Uint8Array;
   /**
-   * Memory for the 16 datagram builders, 65,507 bytes each. It shares an allocation with the arena,
-   * which makes copies cheaper. If omitted, the sealer allocates its own.
+   * Memory for the 16 datagram builders, 65,507 bytes each. It shares an allocation with the send
+   * buffer, so copying between them is cheaper. If omitted, DatagramSealer allocates the memory.
    */
   readonly scratch?: Uint8Array;
   /**
-   * Reserves up to 65,507 bytes of the arena and returns their offset, flushing first if the arena
-   * is full. The reservation lasts until `commit` or the next `reserve`.
+   * Reserves up to 65,507 bytes of the send buffer (`arena`) and returns their offset. Flushes
+   * first if the buffer is full. The reservation lasts until `commit` or the next `reserve`.
    */
   reserve(bytes: number): number;
   /**
-   * Queues the first `bytes` of the last reservation as up to MAX_BATCH_DATAGRAMS datagrams of `segmentBytes`
-   * each. The last datagram may be shorter.
+   * Queues the first `bytes` of the last reservation as up to MAX_BATCH_DATAGRAMS datagrams of
+   * `segmentBytes` each. The last datagram may be shorter.
    * @param df Whether the datagrams must not be fragmented. Over IPv4, this sets the DF bit.
    */
-  commit(bytes: number, segmentBytes: number, way: UnderlayPath, df: boolean, connId: number): void;
-  /** Disables UDP GSO for a connection if `isSingle` is true, or enables it again. */
-  setGsoDisabled?(connId: number, isSingle: boolean): void;
+  commit(
+    bytes: number,
+    segmentBytes: number,
+    path: UnderlayPath,
+    df: boolean,
+    connId: number,
+  ): void;
+  /** Disables or re-enables UDP GSO for a connection. */
+  setGsoDisabled?(connId: number, isDisabled: boolean): void;
   /** Sends all queued datagrams. Failures are reported synchronously through `onSendFailure`. */
   flush(): void;
   onSendFailure: (failure: SendFailure) => void;

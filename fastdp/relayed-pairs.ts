@@ -16,7 +16,7 @@ import type { FrameBytes } from './packet/frame.js';
 /** Maximum number of peers with end-to-end keys. The least recently used peer is evicted. */
 const MAX_PAIRS = 1024;
 const SILENCE_MS = 5 * 60_000;
-const REVIEW_MS = 30_000;
+const EXPIRY_SCAN_INTERVAL_MS = 30_000;
 /** Maximum number of frames waiting for a key, per peer and in total. */
 const MAX_WAITING_EACH = 64;
 const MAX_WAITING = 1024;
@@ -24,10 +24,11 @@ const MAX_WAITING = 1024;
  * How long a frame waits for a key. Linux queues packets for the same time during ARP resolution.
  */
 const WAIT_MS = 3_000;
-const WANTED_INTERVAL_MS = 1_000;
+const KEY_REQUEST_INTERVAL_MS = 1_000;
 /**
- * Rate limit for key requests triggered by frames from peers that have no key, as after a restart.
- * The source names may be spoofed.
+ * Rate limit for key exchanges triggered by encrypted frames for which this host has no key, for
+ * example after a restart. The limit is needed because the source peer of such a frame may be
+ * spoofed.
  */
 const UNKNOWN_PEER_LIMIT = { capacity: 16, refillMs: 100 };
 
@@ -61,10 +62,10 @@ export class RelayedPeers {
   readonly #pairs = new Map<PeerName, RelayedPeer>();
   /** Total number of frames waiting for a key. */
   #waitingCount = 0;
-  /** When the oldest waiting frame expires. */
+  /** The time at which the oldest waiting frame expires. */
   #dropAtMs = Number.POSITIVE_INFINITY;
   readonly #unknownPeerLimit = new TokenBucket(UNKNOWN_PEER_LIMIT, 0);
-  #reviewAtMs: number | null = null;
+  #expiryScanAtMs: number | null = null;
 
   constructor(options: { readonly localPeer: PeerName }, deps: PairsDeps) {
     this.#localPeer = options.localPeer;
@@ -156,17 +157,19 @@ export class RelayedPeers {
 
   nextTimeout(): Timeout | null {
     if (this.#waitingCount > 0) return { atMs: this.#dropAtMs, reason: 'pair-key-wait' };
-    return this.#reviewAtMs === null ? null : { atMs: this.#reviewAtMs, reason: 'pair-key-expiry' };
+    return this.#expiryScanAtMs === null
+      ? null
+      : { atMs: this.#expiryScanAtMs, reason: 'pair-key-expiry' };
   }
 
   handleTimeout(nowMs: number): void {
     if (nowMs >= this.#dropAtMs) this.#dropLate(nowMs);
-    if (this.#reviewAtMs === null || nowMs < this.#reviewAtMs) return;
+    if (this.#expiryScanAtMs === null || nowMs < this.#expiryScanAtMs) return;
     for (const [peer, { keys, usedAtMs }] of this.#pairs) {
       if (nowMs - usedAtMs >= SILENCE_MS) this.forget(peer);
       else keys.handleTimeout(nowMs);
     }
-    this.#reviewAtMs = this.#pairs.size === 0 ? null : nowMs + REVIEW_MS;
+    this.#expiryScanAtMs = this.#pairs.size === 0 ? null : nowMs + EXPIRY_SCAN_INTERVAL_MS;
   }
 
   #pairWith(peer: PeerName, nowMs: number): RelayedPeer {
@@ -180,7 +183,7 @@ export class RelayedPeers {
     const times = { usedAtMs: nowMs, wantedAtMs: Number.NEGATIVE_INFINITY };
     const pair: RelayedPeer = { keys, mtu: Number.POSITIVE_INFINITY, ...times, waiting: [] };
     this.#pairs.set(peer, pair);
-    this.#reviewAtMs ??= nowMs + REVIEW_MS;
+    this.#expiryScanAtMs ??= nowMs + EXPIRY_SCAN_INTERVAL_MS;
     return pair;
   }
 
@@ -196,7 +199,7 @@ export class RelayedPeers {
   }
 
   #requestKey(peer: PeerName, pair: RelayedPeer, nowMs: number): void {
-    if (nowMs - pair.wantedAtMs < WANTED_INTERVAL_MS) return;
+    if (nowMs - pair.wantedAtMs < KEY_REQUEST_INTERVAL_MS) return;
     pair.wantedAtMs = nowMs;
     this.#deps.onWanted(peer);
   }

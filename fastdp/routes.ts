@@ -25,7 +25,7 @@ export class Routes {
   #byShortId: ReadonlyMap<number, PeerName> | null = null;
   /**
    * Cache of the last lookups, because consecutive frames usually belong to the same flow. A peer
-   * name of -1 means empty.
+   * name of -1 marks an empty cache entry.
    */
   #lastDestination = -1;
   #lastLink: Link | null = null;

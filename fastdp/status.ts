@@ -12,7 +12,10 @@ export interface MacStatus {
   readonly ageMs: number;
 }
 
-/** A MAC address that is flapping between two hosts, which indicates a duplicate. */
+/**
+ * A MAC address that is flapping between two hosts. This usually means that two workloads use the
+ * same address.
+ */
 export interface FlappingMac {
   readonly mac: Mac;
   readonly peers: readonly [PeerName, PeerName];
@@ -61,7 +64,8 @@ export interface MulticastStreamStats {
   /** Number of copies sent to neighbours. */
   readonly copies: number;
   /**
-   * Number of copies sent only because a host receives every group. These are included in `copies`.
+   * Number of copies sent to hosts that have not joined the group but receive all groups. These are
+   * included in `copies`.
    */
   readonly unaskedCopies: number;
   /** Number of copies for unsubscribed hosts that were dropped by the sender's rate limit. */

@@ -20,11 +20,15 @@ import { escapeUnprintable, truncateText } from '../core/text.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
 import { MAX_GROUPS } from './local-listeners.js';
 
-/** The set of groups that a host needs, or a string that explains why it needs every group. */
+/**
+ * The set of multicast groups that a host needs, or a string that explains why the host needs every
+ * group.
+ */
 export type GroupSubscription = ReadonlySet<MulticastGroup> | string;
 
 /**
- * Maximum number of (host, group) pairs. A host that would exceed the limit receives every group.
+ * Maximum total number of (host, group) subscriptions. If a host's subscriptions would exceed the
+ * limit, that host is sent every group.
  */
 const MAX_PAIRS = 65_536;
 const MAX_REASON_CHARS = 100;
@@ -42,8 +46,8 @@ interface GroupRecord {
 
 export class GroupSubscriptions {
   /**
-   * Called when a remote host's groups change. `needs` is null if the host has no current record,
-   * and so receives every group.
+   * Called when a remote host's multicast groups change. `needs` is null if the host has no current
+   * record. Such a host is sent every group.
    */
   onNeeds: (host: PeerName, needs: GroupSubscription | null) => void = () => {};
   readonly #deps: GroupSubscriptionsDeps;
@@ -60,14 +64,14 @@ export class GroupSubscriptions {
       onRecords: (host, [record]) => {
         if (record === undefined) this.#records.delete(host);
         else this.#records.set(host, record);
-        this.#review(host);
+        this.#revalidate(host);
       },
     });
   }
 
   /**
-   * Returns the groups that a host needs, or null if it has no current record and receives every
-   * group.
+   * Returns the multicast groups that a host needs, or null if it has no current record. Such a
+   * host is sent every group.
    */
   of(host: PeerName): GroupSubscription | null {
     return this.#known.get(host) ?? null;
@@ -82,10 +86,10 @@ export class GroupSubscriptions {
 
   /** Revalidates all records after hosts have left or restarted. */
   handlePeersChanged(): void {
-    for (const host of this.#records.keys()) this.#review(host);
+    for (const host of this.#records.keys()) this.#revalidate(host);
   }
 
-  #review(host: PeerName): void {
+  #revalidate(host: PeerName): void {
     const record = this.#records.get(host);
     const isCurrent = record !== undefined && this.#deps.uidOf(host) === record.uid;
     const before = this.of(host);
@@ -93,8 +97,8 @@ export class GroupSubscriptions {
     this.#pairs -= countOf(before);
     this.#known.delete(host);
     if (isCurrent) {
-      const isTooMuch = this.#pairs + countOf(record.needs) > MAX_PAIRS;
-      const needs = isTooMuch ? 'the network has too many multicast groups' : record.needs;
+      const exceedsLimit = this.#pairs + countOf(record.needs) > MAX_PAIRS;
+      const needs = exceedsLimit ? 'the network has too many multicast groups' : record.needs;
       this.#pairs += countOf(needs);
       this.#known.set(host, needs);
     }

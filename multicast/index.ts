@@ -14,7 +14,7 @@ import { reportMulticast } from './report.js';
 
 export { multicastRows } from './report.js';
 
-/** How long the report caches the names of workloads, which are slow to list. */
+/** How long the status report caches workload names. Listing the workloads is slow. */
 const NAMES_VALID_MS = 10_000;
 
 export interface LocalWorkload {
@@ -25,8 +25,8 @@ export interface LocalWorkload {
 }
 
 /**
- * Dependencies of the feature. The functions are called only when building a report, so they may
- * use features that start later.
+ * Dependencies of the multicast feature. The functions are called only when building a report, so
+ * they may use features that start later.
  */
 export interface MulticastDeps extends MulticastServiceDeps {
   /** Returns the status of the data plane, or null if it does not respond. */
@@ -38,7 +38,10 @@ export interface MulticastDeps extends MulticastServiceDeps {
 
 export interface Multicast extends Feature, Pick<MulticastService, 'needEverything'> {}
 
-/** Creates the feature. Call this before the mesh starts, so that no record is missed. */
+/**
+ * Creates the multicast feature. Call this before the mesh starts, so that no host's group
+ * subscriptions are missed.
+ */
 export function createMulticast(localPeer: PeerName, deps: MulticastDeps): Multicast {
   const service = new MulticastService(localPeer, deps);
   const nameWorkloads = async () =>
@@ -64,7 +67,7 @@ export function createMulticast(localPeer: PeerName, deps: MulticastDeps): Multi
       return { extras: { Multicast: section } };
     },
     metrics: multicastMetrics,
-    needEverything: (part, reason) => service.needEverything(part, reason),
+    needEverything: (component, reason) => service.needEverything(component, reason),
     stop: () => service.stop(),
   };
 }

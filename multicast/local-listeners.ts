@@ -44,17 +44,23 @@ const LAST_MEMBER_RESPONSE_MS = 800;
 const LAST_MEMBER_INTERVAL_MS = 1_000;
 const LAST_MEMBER_QUERIES = 2;
 /**
- * If a timer fires this much too late, removing the group is deferred, because reports may still be
- * queued.
+ * If the timer for removing a group fires later than this tolerance, the removal is postponed,
+ * because reports may still be queued.
  */
 const LATE_MS = 200;
 /** Rate limit for queries to a single group or workload: a burst of 64, then one every 5 ms. */
 const QUERY_LIMIT = { capacity: 64, refillMs: 5 };
 /** Interval between scans for expired listeners. */
 const SWEEP_MS = 5_000;
-/** Length of a process stall after which reports may have been lost, so the table is rebuilt. */
+/**
+ * If the process stalls for longer than this, reports may have been lost, so the membership table
+ * is rebuilt.
+ */
 const STALL_MS = 10_000;
-/** How long to wait before rebuilding the table after too many messages or groups. */
+/**
+ * How long to wait before rebuilding the membership table after the message rate limit or the group
+ * limit is exceeded.
+ */
 const OVERFLOW_MS = 60_000;
 
 interface Membership {
@@ -68,7 +74,9 @@ export class LocalListeners {
   /** Membership by group. BOUNDED by MAX_GROUPS and MAX_LISTENERS. */
   readonly #groups = new Map<MulticastGroup, Membership>();
   #listenerCount = 0;
-  /** When each local multicast router or querier was last seen. BOUNDED by MAX_ROUTERS. */
+  /**
+   * The time at which each local multicast router or querier was last seen. BOUNDED by MAX_ROUTERS.
+   */
   readonly #routers = new Map<Mac, number>();
   /** Queries to send, which the caller drains after each input. BOUNDED by QUERY_LIMIT. */
   readonly #queries: GroupQuery[] = [];
@@ -100,7 +108,10 @@ export class LocalListeners {
     return [...(this.#groups.get(group)?.listeners.keys() ?? [])];
   }
 
-  /** Whether a local workload is a multicast router, which needs the reports from other hosts. */
+  /**
+   * Whether a local workload is a multicast router. Such a router needs the IGMP and MLD reports
+   * from other hosts.
+   */
   get hasRouter(): boolean {
     return this.#routers.size > 0;
   }
@@ -165,8 +176,8 @@ export class LocalListeners {
   }
 
   /** Clears the table and marks it as incomplete until the startup queries have finished. */
-  #reset(gap: string, nowMs: number, queryAtMs: number): void {
-    this.#incompleteReason = gap;
+  #reset(incompleteReason: string, nowMs: number, queryAtMs: number): void {
+    this.#incompleteReason = incompleteReason;
     this.#groups.clear();
     this.#listenerCount = 0;
     this.#startupQueriesSent = 0;
@@ -206,9 +217,9 @@ export class LocalListeners {
   ): void {
     if (search.asked < LAST_MEMBER_QUERIES) {
       const query = { group, to: null, responseMs: LAST_MEMBER_RESPONSE_MS };
-      const wasAsked = this.#queueQuery({ ...query, family: groupFamily(group) }, nowMs);
-      if (wasAsked) search.asked++;
-      search.nextMs = wasAsked
+      const wasQueued = this.#queueQuery({ ...query, family: groupFamily(group) }, nowMs);
+      if (wasQueued) search.asked++;
+      search.nextMs = wasQueued
         ? nowMs + LAST_MEMBER_INTERVAL_MS
         : this.#queryLimit.nextTokenMs(nowMs);
     } else if (nowMs > search.nextMs + LATE_MS) search.nextMs = nowMs + LATE_MS;

@@ -25,7 +25,7 @@ export const multicastMetrics: readonly MetricFamily<Report>[] = [
   ),
   counter(
     'weave_multicast_copies_dropped_total',
-    'Copies of multicast frames for unsubscribed hosts that were dropped by the rate limit.',
+    'Number of multicast frame copies dropped by the rate limit on flooding to unsubscribed hosts.',
     perStream(({ DroppedCopies }) => DroppedCopies),
   ),
 ];

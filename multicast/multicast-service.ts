@@ -22,7 +22,10 @@ export class MulticastService {
   #timer: NodeJS.Timeout | null = null;
   #isStopped = false;
 
-  /** Creates the service. Call this before the mesh starts, so that no record is missed. */
+  /**
+   * Creates the multicast service. Call this before the mesh starts, so that no host's group
+   * subscriptions are missed.
+   */
   constructor(localPeer: PeerName, deps: MulticastServiceDeps) {
     const { mesh, dataPlane } = deps;
     const { clock } = deps.env;
@@ -49,12 +52,12 @@ export class MulticastService {
   }
 
   /**
-   * Makes this host receive every group on behalf of a component, or withdraws that request if
-   * `reason` is null.
+   * Requests that this host receive every multicast group, or withdraws the request if `reason` is
+   * null. Each component's request is tracked separately.
    * @param reason A clause for status output, such as `it has a multicast router`.
    */
-  needEverything(part: string, reason: string | null): void {
-    this.#run(() => this.#table.needEverything(part, reason, this.#deps.env.clock.nowMs()));
+  needEverything(component: string, reason: string | null): void {
+    this.#run(() => this.#table.needEverything(component, reason, this.#deps.env.clock.nowMs()));
   }
 
   stop(): void {

@@ -32,7 +32,10 @@ import { LocalListeners } from './local-listeners.js';
 const COLLECT_MS = 10;
 /** Rate limit for publishing the group record: a burst of 20, then one per second. */
 const PUBLISH_LIMIT = { capacity: 20, refillMs: 1_000 };
-/** How long a host requests every group after exceeding the publishing rate limit. */
+/**
+ * How long a host subscribes to every group after its subscriptions have changed faster than
+ * PUBLISH_LIMIT allows.
+ */
 const BACKOFF_MS = 60_000;
 
 export type MulticastAction =
@@ -72,13 +75,14 @@ export class MulticastTable {
   readonly #localPeer: PeerName;
   readonly #deps: MulticastTableDeps;
   readonly #local: LocalListeners;
-  readonly #needs: GroupSubscriptions;
+  readonly #subscriptions: GroupSubscriptions;
   /** Reasons for receiving every group, by component. BOUNDED by the number of components. */
   readonly #reasons = new Map<string, string>();
   readonly #budget: TokenBucket;
   #backoffUntilMs = Number.NEGATIVE_INFINITY;
   /**
-   * When to check whether the published record needs updating, or null if no check is scheduled.
+   * The time at which to check whether the published subscriptions need updating, or null if no
+   * check is scheduled.
    */
   #publishAtMs: number | null = null;
   /**
@@ -92,8 +96,8 @@ export class MulticastTable {
     this.#deps = deps;
     this.#local = new LocalListeners(nowMs);
     this.#budget = new TokenBucket(PUBLISH_LIMIT, nowMs);
-    this.#needs = new GroupSubscriptions(deps);
-    this.#needs.onNeeds = (host, needs) => {
+    this.#subscriptions = new GroupSubscriptions(deps);
+    this.#subscriptions.onNeeds = (host, needs) => {
       const macs = needs === null || typeof needs === 'string' ? null : [...needs].map(groupMac);
       this.onAction({ type: 'needs', host, macs });
     };
@@ -107,16 +111,16 @@ export class MulticastTable {
 
   /** Revalidates the remote records after hosts have joined, left or restarted. */
   handlePeersChanged(): void {
-    this.#needs.handlePeersChanged();
+    this.#subscriptions.handlePeersChanged();
   }
 
   /**
-   * Makes this host receive every group on behalf of a component, or withdraws that request if
-   * `reason` is null.
+   * Requests that this host receive every multicast group, or withdraws the request if `reason` is
+   * null. Each component's request is tracked separately.
    */
-  needEverything(part: string, reason: string | null, nowMs: number): void {
-    if (reason === null) this.#reasons.delete(part);
-    else this.#reasons.set(part, reason);
+  needEverything(component: string, reason: string | null, nowMs: number): void {
+    if (reason === null) this.#reasons.delete(component);
+    else this.#reasons.set(component, reason);
     this.#schedulePublish(nowMs);
   }
 
@@ -139,7 +143,7 @@ export class MulticastTable {
     const everything: { host: PeerName; reason: string }[] = [];
     for (const host of this.#deps.hosts()) {
       const isLocal = host === this.#localPeer;
-      const needs = isLocal ? this.#ownNeeds : this.#needs.of(host);
+      const needs = isLocal ? this.#localSubscription : this.#subscriptions.of(host);
       if (needs === null) everything.push({ host, reason: NO_RECORD_REASON });
       else if (typeof needs === 'string') everything.push({ host, reason: needs });
       const listed = isLocal ? this.#local.groups : typeof needs === 'string' ? [] : (needs ?? []);
@@ -156,7 +160,7 @@ export class MulticastTable {
     };
   }
 
-  get #ownNeeds(): GroupSubscription {
+  get #localSubscription(): GroupSubscription {
     const [reason = this.#local.incompleteReason] = this.#reasons.values();
     return reason ?? new Set(this.#local.groups);
   }
@@ -165,7 +169,10 @@ export class MulticastTable {
     this.#publishAtMs = Math.min(this.#publishAtMs ?? Number.POSITIVE_INFINITY, nowMs + COLLECT_MS);
   }
 
-  /** Emits pending queries and schedules publishing after local membership may have changed. */
+  /**
+   * Sends any pending IGMP and MLD queries, and schedules an update of the published subscriptions.
+   * Called whenever local group membership may have changed.
+   */
   #handleLocal(nowMs: number): void {
     this.#schedulePublish(nowMs);
     let question = this.#local.pollQuery();
@@ -180,8 +187,8 @@ export class MulticastTable {
 
   #publish(nowMs: number): void {
     this.#publishAtMs = null;
-    const published = this.#needs.of(this.#localPeer);
-    let needs = this.#ownNeeds;
+    const published = this.#subscriptions.of(this.#localPeer);
+    let needs = this.#localSubscription;
     if (nowMs < this.#backoffUntilMs) {
       this.#publishAtMs = this.#backoffUntilMs;
       return;
@@ -198,7 +205,7 @@ export class MulticastTable {
       this.#backoffUntilMs = nowMs + BACKOFF_MS;
       this.#publishAtMs = this.#backoffUntilMs;
     }
-    this.#needs.write(this.#localPeer, needs);
+    this.#subscriptions.write(this.#localPeer, needs);
   }
 }
 

@@ -17,12 +17,13 @@ const ETH_P_IPV6 = 0x86dd;
  */
 const HEAD_BYTES = 78;
 /**
- * Size of the socket receive buffer. Each queued sample is charged at the size of its whole frame.
+ * Size of the socket receive buffer. The kernel counts each queued sample at the size of the whole
+ * frame.
  */
 const BUFFER_BYTES = 4 * 1024 * 1024;
 /**
- * Maximum number of samples per `receive` call. It exceeds the buffer's capacity, but stops a flood
- * from blocking the caller.
+ * Maximum number of samples per `receive` call. The limit is high enough to empty the socket
+ * buffer, but stops a flood from blocking the caller.
  */
 const MAX_SAMPLES = 8_192;
 
@@ -80,7 +81,7 @@ export class FrameSamples {
   }
 }
 
-/** Builds a socket filter that accepts a random one in `count` IP frames. */
+/** Builds a socket filter that accepts each IP frame with a probability of 1 / `count`. */
 function samplingFilter(count: number, sentOnly: boolean): ClassicBpfInstruction[] {
   return [
     ...(sentOnly

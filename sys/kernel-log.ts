@@ -1,7 +1,8 @@
 /**
  * Reads new messages from the kernel log (/dev/kmsg). Source: Documentation/ABI/testing/dev-kmsg.
  *
- *   record    priority and facility, sequence number, microseconds, flags ‖ ";" text "\n" continuation lines
+ *   record    priority and facility, sequence number, microseconds, flags ‖
+ *             ";" text "\n" continuation lines
  */
 import { Buffer } from 'node:buffer';
 import { statSync } from 'node:fs';
@@ -19,7 +20,8 @@ const SEEK_END = 2;
  */
 const RECORD_BYTES = 8192;
 /**
- * Priority values below this have the kernel facility. Messages from user space have higher values.
+ * Records with a priority field below this value come from the kernel. Records from user space have
+ * higher values.
  */
 const KERNEL_PRIORITIES = 8;
 

@@ -1,6 +1,6 @@
 /**
- * Reads the iptables-legacy `filter` table, which `nft` does not show. If the table exists, packets
- * must pass it in addition to nftables.
+ * Reads the iptables-legacy `filter` table, which `nft` does not show. If the table exists, a
+ * packet must be accepted by both this table and nftables.
  * Source: linux/netfilter_ipv4/ip_tables.h, linux/netfilter/x_tables.h.
  */
 import { checkSyscall, libc } from './libc.js';

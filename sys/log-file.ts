@@ -14,7 +14,7 @@ const STDERR = 2;
 export class LogFile {
   /** The log file's path, or null if standard error is not a regular file. */
   readonly #path: string | null;
-  /** The standard output descriptors that refer to the log file. */
+  /** The descriptors that refer to the log file: standard error, and possibly standard output. */
   readonly #descriptors: readonly number[];
 
   private constructor(path: string | null, descriptors: readonly number[]) {

@@ -1,7 +1,7 @@
 /**
- * Creates in-memory files as input for child processes. Node provides a child's standard input as a
- * socket, which cannot be opened by path, as `nft` before version 1.0.2 does. Source:
- * memfd_create(2).
+ * Creates in-memory files as input for child processes. Before version 1.0.2, `nft` opens its
+ * standard input by path. That fails for the socket that Node normally gives a child as standard
+ * input. Source: memfd_create(2).
  */
 import { closeSync, writeSync } from 'node:fs';
 import { checkSyscall, declareCFunction, Errno, errno } from './libc.js';

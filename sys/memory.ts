@@ -16,12 +16,12 @@ export const munmap = declareCFunction<(address: number, bytes: number) => numbe
 const PROT_READ_WRITE = 3;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
 /**
- * Bounds of the region used for low allocations. V8 has to box integers of 2^31 and above, and the
+ * Address range for buffers that must lie below 2^31. V8 allocates larger integers on the heap. The
  * C heap usually lies below LOW_START.
  */
 const LOW_END = 0x7fff_0000;
 const LOW_START = 0x4000_0000;
-/** Distance between the candidate addresses for a low mapping. */
+/** Distance between the candidate addresses that are tried when mapping memory below 2^31. */
 const PROBE_STEP_BYTES = 0x400_0000;
 const MAX_PROBES = 16;
 /** The largest page size of any supported architecture. */
@@ -80,8 +80,7 @@ export class Memory {
 
   /**
    * Allocates zero-filled memory, or wraps existing memory.
-   * @param backing A Memory of which this becomes a slice starting at `offset`, or an ArrayBuffer
-   *   to wrap entirely.
+   * @param backing Either a Memory to slice at `offset`, or an ArrayBuffer to wrap entirely.
    */
   constructor(byteLength: number, backing?: Memory | ArrayBuffer, offset = 0) {
     if (backing instanceof ArrayBuffer) {

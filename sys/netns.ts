@@ -41,7 +41,7 @@ export function withNewNetns<T>(work: () => T): T {
 }
 
 function runInNamespace<T>(enter: () => void, work: () => T): T {
-  const home = openNamespace(OWN_NETNS);
+  const originalNetns = openNamespace(OWN_NETNS);
   try {
     enter();
     try {
@@ -51,10 +51,10 @@ function runInNamespace<T>(enter: () => void, work: () => T): T {
       }
       return result;
     } finally {
-      if (libc.setns(home, CLONE_NEWNET) < 0) process.abort();
+      if (libc.setns(originalNetns, CLONE_NEWNET) < 0) process.abort();
     }
   } finally {
-    libc.close(home);
+    libc.close(originalNetns);
   }
 }
 

@@ -32,9 +32,12 @@ import { NO_LINK, type WriteDeps, writeFrame, writeToBridge } from './write.js';
 
 export interface DispatchOptions {
   readonly localPeer: PeerName;
-  /** Whether to accept unencrypted frames only from the neighbour's address (note C13). */
+  /** Whether to accept unencrypted frames only from the neighbour's IP address. */
   readonly strictSource: boolean;
-  /** Whether this is a lane, which accepts only unicast from the neighbour to this host. */
+  /**
+   * Whether this is a lane (an additional data plane thread). Lanes accept only direct unicast
+   * frames.
+   */
   readonly isLane?: boolean;
 }
 
@@ -51,7 +54,7 @@ export class RecordDispatcher implements RecordSink {
   readonly #frame = new Frame();
   /** The datagram being dispatched. */
   #datagram = new ReceivedDatagram();
-  readonly #run = new InboundFlowCache();
+  readonly #flowCache = new InboundFlowCache();
   /**
    * Loop detection for relayed frames. Broadcasts use a separate guard, because the same ARP
    * request may be sent first as unicast and then as a broadcast.
@@ -77,12 +80,12 @@ export class RecordDispatcher implements RecordSink {
 
   /** Invalidates the flow cache. Call this before peers or addresses change. */
   endRun(): void {
-    this.#run.end();
+    this.#flowCache.end();
   }
 
   handleRecord(buffer: Uint8Array, offset: number, frameBytes: number): void {
     const { counters, macs } = this.#deps;
-    const run = this.#run;
+    const run = this.#flowCache;
     if (run.continues(buffer, offset, frameBytes, this.#datagram, macs.changes)) {
       const link = this.#datagram.link as Link;
       link.traffic.framesReceived += 1;
@@ -107,8 +110,8 @@ export class RecordDispatcher implements RecordSink {
     if (destination === localPeer) {
       writeFrame(this.#deps, frame, source, null, nowMs);
     } else {
-      // This cannot trigger another ICMP error: the packet is small IPv4 without DF, or IPv6 of at
-      // most 1,280 bytes.
+      // // Sending this ICMP error cannot trigger another. The packet is either a small IPv4 packet
+      // without DF, or an IPv6 packet of at most 1,280 bytes.
       this.#deps.forwarding.unicast(frame, source, destination, null);
     }
   }
@@ -149,7 +152,7 @@ export class RecordDispatcher implements RecordSink {
         return DropReason.specialMisdirected;
       }
       if (isReachabilityFrame(frameBytes))
-        return this.#handleContact(link, buffer, offset, frameBytes);
+        return this.#handleHeartbeat(link, buffer, offset, frameBytes);
     }
     const { from } = datagram;
     const remote = link.path.way?.remote;
@@ -160,7 +163,7 @@ export class RecordDispatcher implements RecordSink {
       link.path.handleOtherPort(from, datagram.nowMs);
       this.#linkTouched = true;
     }
-    if (frame.special) return this.#handleTest(link, buffer, offset, frameBytes);
+    if (frame.special) return this.#handleProbe(link, buffer, offset, frameBytes);
     const { routes } = this.#deps;
     if (!routes.isKnown(source) || !routes.isKnown(destination)) return DropReason.unknownPeer;
     if (source === localPeer) return DropReason.sourceIsSelf;
@@ -177,7 +180,7 @@ export class RecordDispatcher implements RecordSink {
     }
     const deps = this.#deps;
     if (writeFrame(deps, frame, source, link, nowMs)) {
-      this.#run.begin(buffer, offset, datagram, deps.macs.changes);
+      this.#flowCache.begin(buffer, offset, datagram, deps.macs.changes);
     }
     return DropReason.none;
   }
@@ -221,15 +224,15 @@ export class RecordDispatcher implements RecordSink {
     return DropReason.none;
   }
 
-  #handleContact(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
+  #handleHeartbeat(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
     this.#linkTouched = true;
     const { from, nowMs } = this.#datagram;
     const [uidHigh, uidLow] = [readU32(buffer, offset + 14), readU32(buffer, offset + 18)];
-    const isOurs = link.path.handleContact(frameBytes, uidHigh, uidLow, from, nowMs);
-    return isOurs ? DropReason.none : DropReason.heartbeatMismatch;
+    const isAccepted = link.path.handleContact(frameBytes, uidHigh, uidLow, from, nowMs);
+    return isAccepted ? DropReason.none : DropReason.heartbeatMismatch;
   }
 
-  #handleTest(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
+  #handleProbe(link: Link, buffer: Uint8Array, offset: number, frameBytes: number): DropReason {
     this.#linkTouched = true;
     const { path, meter } = link;
     const { nowMs } = this.#datagram;
@@ -246,7 +249,8 @@ export class RecordDispatcher implements RecordSink {
       const mtu = frameBytes - ETHERNET_HEADER_BYTES;
       return path.handleMtuTest(mtu, nowMs) ? DropReason.none : DropReason.testFlood;
     }
-    // A corrupted fragmentation probe gets no acknowledgement, but is not a connection error.
+    // // Do not acknowledge a corrupted fragmentation probe, but do not treat it as a connection
+    // error either.
     for (let i = offset; i < offset + frameBytes; i++) {
       if (buffer[i] !== 0) return DropReason.none;
     }

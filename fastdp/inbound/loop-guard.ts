@@ -17,7 +17,10 @@ import { findTransportProtocol, TCP } from '../packet/transport.js';
  * shorter than the one-second ARP retry interval, because a retry may take a different route.
  */
 export const LOOP_WINDOW_MS = 500;
-/** Hash table size, which must be a power of two. On a collision the newer frame wins. */
+/**
+ * Hash table size, which must be a power of two. On a collision, the newer frame replaces the older
+ * frame.
+ */
 const TABLE_SIZE = 8_192;
 /**
  * Number of bytes hashed in full at the start of the frame and after the checksum. Beyond that,

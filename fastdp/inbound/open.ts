@@ -43,8 +43,8 @@ function openBox(
     secretbox.open(buffer, at, boxBytes, nonce, newest) ||
     (previous !== null && secretbox.open(buffer, at, boxBytes, nonce, previous));
   if (!isGenuine) return DropReason.forged;
-  // Take the DF class from the sequence field, because a router on the path may clear the IP
-  // header's DF bit.
+  // // Read the DF flag from the sequence field, because a router on the path may clear the DF bit
+  // in the IP header.
   const window = high >>> 31 === 1 ? link.replayDf : link.replayNonDf;
   return window.accept(high & 0x7fff_ffff, low) ? DropReason.none : DropReason.replayed;
 }

@@ -48,7 +48,8 @@ export function writeFrame(
   isPrivate = false,
 ): boolean {
   const { macs, forwarding } = deps;
-  // Learn the source first, so that the frame is recognised if the bridge reflects it.
+  // // Learn the source MAC address first, so that the frame is recognised if the bridge sends it
+  // back.
   macs.learnRemote(frame.sourceMac, source, nowMs);
   if (frame.bytes <= MAX_ARP_FRAME_BYTES) deps.arp?.noteRemote(frame);
   const isLocalDestination = forwarding.isLocalDestination(frame.destinationMac);
@@ -82,9 +83,9 @@ function writeToGroup(deps: WriteDeps, frame: Frame): void {
     writeToBridge(deps, buffer, offset, bytes, mayBePartial);
     return;
   }
-  // Rewrite the destination to broadcast, because the bridge only snoops queries sent to multicast
-  // addresses. After an MLD query the bridge would filter neighbour discovery, and after a
-  // group-specific IGMP query, which may be forged, it would prune listeners that do not reply.
+  // // Rewrite the destination to broadcast so that the bridge does not snoop this query. A snooped
+  // MLD query would make the bridge filter neighbour discovery. A snooped group-specific IGMP
+  // query, which may be forged, would make it prune listeners that do not reply.
   const copy = buffer.slice(offset, offset + bytes);
   writeU48(copy, 0, BROADCAST_MAC);
   writeToBridge(deps, copy, 0, bytes, mayBePartial);

@@ -10,11 +10,11 @@
  * polling: their replies arrive quickly, but no traffic follows.
  */
 /**
- * How long to spin. This is roughly the RTT through two routers, so a reply arrives before the
- * thread sleeps.
+ * How long to busy-poll before sleeping. This is roughly the RTT through two routers, so a reply
+ * usually arrives in time.
  */
 export const BUSY_POLL_MS = 0.2;
-/** Number of consecutive empty spins after which busy polling stops. */
+/** Busy polling stops after this many consecutive polling periods without input. */
 const MAX_MISSES = 3;
 
 export interface BusyWaitDeps {
@@ -30,7 +30,7 @@ export interface BusyWaitDeps {
 }
 
 export class BusyWait {
-  /** Number of waits that ended without sleeping. */
+  /** Number of times that busy polling found input before the thread had to sleep. */
   hits = 0;
   readonly #deps: BusyWaitDeps;
   #isSpinning = false;
@@ -60,7 +60,7 @@ export class BusyWait {
 
   /** Polls for up to BUSY_POLL_MS. Returns false if no input arrived. */
   #spin(): boolean {
-    const { poll, preciseMs, yield: letOthers } = this.#deps;
+    const { poll, preciseMs, yield: yieldCpu } = this.#deps;
     const endMs = preciseMs() + BUSY_POLL_MS;
     do {
       if (poll(0) > 0) {
@@ -68,7 +68,7 @@ export class BusyWait {
         this.hits++;
         return true;
       }
-      letOthers();
+      yieldCpu();
     } while (preciseMs() < endMs);
     this.#misses++;
     if (this.#misses >= MAX_MISSES) this.#isSpinning = false;

@@ -1,8 +1,8 @@
 /**
- * The main loop of the data plane thread. Each round waits for the TAP device, a socket, a command
- * or a timer, and then processes a burst of frames, a burst of datagrams, timers and events. Bursts
- * are limited so that neither direction starves the other or the timers. An exception is counted
- * and logged, and the loop continues with the next round.
+ * The main loop of the data plane thread. Each iteration waits for the TAP device, a socket, a
+ * command or a timer. It then processes a burst of frames, a burst of datagrams, timers and events.
+ * Bursts are limited so that neither direction starves the other or the timers. Exceptions are
+ * counted and logged, and do not stop the loop.
  */
 
 import { performance } from 'node:perf_hooks';
@@ -38,22 +38,26 @@ import { TapDevice } from './tap-device.js';
 import { RECEIVE_SLOTS, UdpPort } from './udp-port.js';
 
 /**
- * Maximum number of frames captured per round, counting each GSO segment. This fills about four
- * maximum-size UDP GSO batches. Smaller bursts cost 10% more CPU, and larger ones gain nothing.
+ * Maximum number of frames captured per loop iteration, counting each GSO segment. This fills about
+ * four maximum-size UDP GSO batches. Smaller bursts cost 10% more CPU, and larger bursts gain
+ * nothing.
  */
 const FRAME_BURST = 192;
 /**
- * Maximum number of broadcast copies per round. Without a limit, flooding to many neighbours could
- * delay receiving until the socket buffer overflows.
+ * Maximum number of broadcast copies per loop iteration. Without a limit, flooding to many
+ * neighbours could delay receiving until the socket buffer overflows.
  */
 const COPY_BURST = 1024;
 /**
- * Maximum number of commands per round, so that a burst of topology changes cannot stall traffic.
+ * Maximum number of commands per loop iteration, so that a burst of topology changes cannot stall
+ * traffic.
  */
 const COMMAND_BURST = 64;
-/** Maximum time between rounds. The watchdog relies on this to detect a hung loop. */
+/**
+ * Maximum time between loop iterations. The watchdog relies on this limit to detect a hung loop.
+ */
 const MAX_WAIT_MS = 500;
-/** Number of consecutive failed rounds after which the loop pauses to avoid spinning. */
+/** Number of consecutive failed iterations after which the loop pauses to avoid spinning. */
 const FAILURES_BEFORE_PAUSE = 3;
 const FAILURE_PAUSE_MS = 50;
 
@@ -71,7 +75,7 @@ export interface LoopDeps extends AeadCiphers {
   readonly nowMs: () => number;
   readonly nextCommand: () => DataPlaneCommand | undefined;
   readonly report: (report: DataPlaneReport) => void;
-  /** Called once per round to show that the loop is alive. */
+  /** Called once per iteration to show that the loop is alive. */
   readonly beat: (nowMs: number) => void;
   readonly log: Logger;
 }
@@ -97,9 +101,11 @@ export class DataPlaneLoop {
   readonly #logTokens: TokenBucket;
   #nowMs: number;
   #closed = false;
-  /** Whether the TAP device may have more frames, in which case the next round must not sleep. */
+  /**
+   * Whether the TAP device may have more frames to read. If so, the next iteration must not sleep.
+   */
   #tapBusy = false;
-  #commandsWait = false;
+  #hasPendingCommands = false;
   /** Value of the broadcast copy counter at which the current capture burst ends. */
   #copiesLimit = 0;
   #rounds = 0;
@@ -116,10 +122,11 @@ export class DataPlaneLoop {
     return reason !== DropReason.tooBigAnswered;
   };
 
-  readonly #onLargeFrame = (frame: GsoFrame): number =>
+  readonly #onGsoFrame = (frame: GsoFrame): number =>
     this.#dataPlane.handleGsoFrame(frame, this.#nowMs);
 
-  readonly #hasCopiedEnough = (): boolean => this.#dataPlane.broadcastCopies >= this.#copiesLimit;
+  readonly #isCopyLimitReached = (): boolean =>
+    this.#dataPlane.broadcastCopies >= this.#copiesLimit;
 
   readonly #onDatagram = (
     buffer: Uint8Array,
@@ -132,7 +139,7 @@ export class DataPlaneLoop {
     this.#dataPlane.handleDatagram(buffer, offset, bytes, from, this.#nowMs, opened);
   };
 
-  readonly #onGroup = (
+  readonly #onGroBatch = (
     buffer: Uint8Array,
     offset: number,
     bytes: number,
@@ -209,15 +216,15 @@ export class DataPlaneLoop {
     while (!this.#closed) this.step(MAX_WAIT_MS);
   }
 
-  /** Runs one round, waiting at most `maxWaitMs` for work. Never throws. */
+  /** Runs one loop iteration, waiting at most `maxWaitMs` for work. Never throws. */
   step(maxWaitMs: number): void {
     this.#rounds++;
     try {
       this.#wait(maxWaitMs);
-      this.#round();
+      this.#runIteration();
       this.#failuresInARow = 0;
     } catch (error) {
-      this.#survive(error);
+      this.#handleLoopError(error);
     }
   }
 
@@ -231,7 +238,7 @@ export class DataPlaneLoop {
   #wait(maxWaitMs: number): void {
     const now = this.#deps.nowMs();
     const hasMore =
-      this.#tapBusy || this.#commandsWait || this.#receivers.some(({ isBusy }) => isBusy);
+      this.#tapBusy || this.#hasPendingCommands || this.#receivers.some(({ isBusy }) => isBusy);
     let waitMs = hasMore ? 0 : maxWaitMs;
     if (waitMs > 0) {
       const timeout = this.#dataPlane.nextTimeout();
@@ -250,8 +257,8 @@ export class DataPlaneLoop {
     this.#deps.beat(this.#nowMs);
   }
 
-  #round(): void {
-    if (this.#commandsWait || this.#poll.ready(WAKE_SLOT) !== 0) this.#runCommands();
+  #runIteration(): void {
+    if (this.#hasPendingCommands || this.#poll.ready(WAKE_SLOT) !== 0) this.#runCommands();
     if (this.#closed) return;
     if (this.#tapBusy || this.#poll.ready(TAP_SLOT) !== 0) {
       this.#captureFrames();
@@ -275,9 +282,9 @@ export class DataPlaneLoop {
     this.#tapBusy = this.#tap.drain(
       FRAME_BURST,
       this.#onFrame,
-      this.#onLargeFrame,
+      this.#onGsoFrame,
       this.#nowMs,
-      this.#hasCopiedEnough,
+      this.#isCopyLimitReached,
     );
   }
 
@@ -286,7 +293,7 @@ export class DataPlaneLoop {
     receiver.isBusy = true;
     let received: number;
     try {
-      received = receiver.batch.receive(this.#onDatagram, this.#onGroup);
+      received = receiver.batch.receive(this.#onDatagram, this.#onGroBatch);
     } finally {
       // Flush now, because queued frames point into the buffer that the next receive overwrites.
       this.#tap.flush();
@@ -317,11 +324,11 @@ export class DataPlaneLoop {
 
   #runCommands(): void {
     this.#deps.wake.clear();
-    this.#commandsWait = true;
+    this.#hasPendingCommands = true;
     for (let i = 0; i < COMMAND_BURST; i++) {
       const command = this.#deps.nextCommand();
       if (command === undefined) {
-        this.#commandsWait = false;
+        this.#hasPendingCommands = false;
         return;
       }
       this.#runCommand(command);
@@ -413,8 +420,8 @@ export class DataPlaneLoop {
   }
 
   /**
-   * Reopens this lane's TAP queue. A failure ends the lane, which could not deliver frames without
-   * a queue.
+   * Reopens this thread's TAP queue. On failure, reports that the loop has ended, because the
+   * thread cannot deliver frames without a queue.
    */
   #reopenQueue(): void {
     try {
@@ -470,7 +477,7 @@ export class DataPlaneLoop {
     };
   }
 
-  #survive(error: unknown): void {
+  #handleLoopError(error: unknown): void {
     this.#errors++;
     this.#failuresInARow++;
     this.#warn('data plane loop iteration failed', errorCode(error), errorText(error));

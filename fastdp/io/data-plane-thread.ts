@@ -24,9 +24,7 @@ export interface ThreadDeps {
 }
 
 export class DataPlaneThread {
-  /**
-   * Startup gate. The thread starts immediately, but waits for the gate before opening its devices.
-   */
+  /** Startup barrier. The thread starts immediately, but waits here before opening its devices. */
   readonly gate = new ThreadGate();
   readonly exited: Promise<void>;
   readonly #deps: ThreadDeps;
@@ -67,8 +65,8 @@ export class DataPlaneThread {
   }
 
   /**
-   * Returns the time since the loop started its last round. This is under a second unless the loop
-   * has hung.
+   * Returns the time since the loop started its last iteration. This is under a second unless the
+   * loop has hung.
    */
   ageMs(): number {
     return this.#liveness.ageMs();

@@ -3,7 +3,8 @@
  * and runs the loop until the `close` command. The loop never returns to the Node.js event loop, so
  * it polls the message port for commands.
  */
-// Imported explicitly because the `performance` global is a getter, which would run every round.
+// // Import `performance` explicitly, because the global is a getter that would run on every loop
+// iteration.
 import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
 import { errorCode, errorText, WeaveError } from '../../core/errors.js';
@@ -27,7 +28,10 @@ export interface WorkerStart {
   readonly port: MessagePort;
   readonly wakeFd: number;
   readonly liveness: SharedArrayBuffer;
-  /** Shared memory of the gate that the thread waits on before opening the device and sockets. */
+  /**
+   * Shared memory for the startup barrier. The thread waits on it before opening the TAP device and
+   * sockets.
+   */
   readonly gate: SharedArrayBuffer;
 }
 
@@ -122,8 +126,8 @@ function openLoop(
       udp,
       offloads,
       wake: new EventFd(start.wakeFd),
-      // Use whole milliseconds, because V8 heap-allocates fractional numbers that are passed
-      // around.
+      // // Use whole milliseconds, because V8 allocates fractional numbers on the heap when they
+      // are passed between functions.
       nowMs: () => Math.floor(performance.now()),
       nextCommand: () => receiveMessageOnPort(start.port)?.message as DataPlaneCommand | undefined,
       report,

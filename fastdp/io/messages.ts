@@ -47,7 +47,9 @@ export interface SleeveOptions {
    * Queue steering handles, set if several data planes share the TAP device. Requires `persistTap`.
    */
   readonly steering?: SteeringHandles;
-  /** Lane number, or 0 for the primary data plane. Requires `steering`. */
+  /**
+   * Index of the data plane thread, where 0 is the primary thread. Other values require `steering`.
+   */
   readonly lane?: number;
 }
 
@@ -84,11 +86,13 @@ export type DataPlaneCommand =
    * Disables the kernel fast path, so every frame from the TAP device is treated as a bridge frame.
    */
   | { readonly type: 'leave-kernel' }
-  /** Passes a MAC address that a lane has seen to the primary data plane. */
+  /**
+   * Passes a MAC address seen by a lane (an additional data plane thread) to the primary thread.
+   */
   | { readonly type: 'heard'; readonly heard: ObservedMac }
   /**
-   * Makes a lane reopen its queue on a recreated TAP device. All lower-numbered queues are already
-   * open.
+   * Makes a lane (an additional data plane thread) reopen its queue on a recreated TAP device. All
+   * lower-numbered queues are already open.
    */
   | { readonly type: 'reopen-tap' }
   /** Disables UDP GSO for one peer, or for all peers if `peer` is null. */
@@ -110,7 +114,7 @@ export type DataPlaneCommand =
 export interface IoCounters {
   /** Number of loop iterations. */
   readonly rounds: number;
-  /** Number of waits that busy polling ended without sleeping. */
+  /** Number of times that busy polling found input before the thread had to sleep. */
   readonly busyWaits: number;
   readonly tapReads: number;
   readonly tapWrites: number;

@@ -2,12 +2,13 @@
  * Tests the kernel's offloads at startup. In a temporary network namespace, the test sends partial
  * checksums, GSO frames and UDP GSO batches through the same kinds of sockets and devices as the
  * data plane, and verifies what arrives.
- *   sender pair ── loopback ── receiver pair        writer ─ bridge ┬ plain device
- *                                                                   └ device with offloads
  *
- * Network cards are not tested: one that refuses grouped datagrams is noticed when sending (see
+ *   sending sockets ── loopback ── receiving sockets
+ *   writing TAP device ── bridge ─┬─ TAP device without offloads
+ *                                 └─ TAP device with offloads
+ *
  * NICs are not tested here. sys/udp/send-batch.ts detects a NIC that rejects UDP GSO, and
- * link/udp-segment-test.ts detects one that corrupts the datagrams.
+ * link/udp-segment-test.ts detects a NIC that corrupts the datagrams.
  */
 import { errorCode } from '../../core/errors.js';
 import { type Ip, ipFamily, parseIp } from '../../core/ip.js';
@@ -46,8 +47,8 @@ export function runOffloadSelfTest(offloads: Offloads): () => void {
   try {
     withNewNetns(() => {
       guard(() => testUdp(offloads), ['udp-segment', 'udp-gro'], offloads);
-      const ofTap = ['tap-checksum', 'tap-segmentation', 'tap-join', 'tap-udp'] as const;
-      guard(() => testTap(offloads, devices), ofTap, offloads);
+      const tapOffloads = ['tap-checksum', 'tap-segmentation', 'tap-join', 'tap-udp'] as const;
+      guard(() => testTap(offloads, devices), tapOffloads, offloads);
     });
   } catch (error) {
     // Without permission to create a network namespace, use the offloads untested.
@@ -107,13 +108,13 @@ function exchangeDatagrams(
   const from = UdpPair.open({ port: 0, address });
   const to = UdpPair.open({ port: 0, address, gro });
   try {
-    const way = createUnderlayPath({ ip: address, port: to.port }, address);
+    const path = createUnderlayPath({ ip: address, port: to.port }, address);
     const batch = new SendBatch(from.dfFd, sent.length, grouped);
     const memory = new Memory(sent.reduce((sum, { length }) => sum + length, 0));
     let at = 0;
     for (const bytes of sent) {
       memory.bytes.set(bytes, at);
-      batch.add(memory.address + at, bytes.length, bytes.length, way, 0);
+      batch.add(memory.address + at, bytes.length, bytes.length, path, 0);
       at += bytes.length;
     }
     batch.flush(() => {});
@@ -147,18 +148,18 @@ function testTap(offloads: Offloads, devices: TapDevice[]): void {
   };
   const writer = open('wtest-writer', new Offloads());
   const plain = open('wtest-plain', new Offloads(['tap-checksum']));
-  const cutting = open('wtest-cutting', new Offloads());
+  const segmenting = open('wtest-cutting', new Offloads());
   setLinkUp(BRIDGE);
   // The bridge floods to both readers, so first discard the frames left over from the previous
   // exchange.
   const exchange = (sent: readonly TestPacket[], reader: TapDevice): TestPacket[] => {
-    for (const device of [plain, cutting]) readFrames(device);
+    for (const device of [plain, segmenting]) readFrames(device);
     writeFrames(writer, sent);
     return readFrames(reader);
   };
   verifyTapOffloads(offloads, {
     toPlain: (sent) => exchange(sent, plain),
-    toCutting: (sent) => exchange(sent, cutting),
+    toCutting: (sent) => exchange(sent, segmenting),
   });
 }
 
@@ -187,8 +188,8 @@ function readFrames(device: TapDevice): TestPacket[] {
   device.drain(
     MAX_FRAMES,
     (buffer, offset, bytes) => {
-      const isOurs = TEST_MAC.every((byte, i) => buffer[offset + 6 + i] === byte);
-      if (!isOurs) return true;
+      const isTestFrame = TEST_MAC.every((byte, i) => buffer[offset + 6 + i] === byte);
+      if (!isTestFrame) return true;
       const frame = buffer.slice(offset, offset + bytes);
       open.complete(frame, 0, bytes);
       frames.push(frame);

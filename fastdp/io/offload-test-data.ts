@@ -9,7 +9,9 @@ import { type Offloads, SELF_TEST_PASSED } from './offloads.js';
 
 const TCP_ACK = 0x10;
 const TCP_PSH = 0x08;
-/** Step of the payload pattern. A prime makes shifted or repeated bytes detectable. */
+/**
+ * Increment between consecutive payload bytes. A prime makes shifted or repeated bytes detectable.
+ */
 const PATTERN_STEP = 7;
 /** Initial TCP sequence number, chosen so that it wraps during the test. */
 const FIRST_SEQUENCE = 0xffff_f000;
@@ -36,7 +38,10 @@ export interface UdpExchanges {
   readonly joined: (sent: readonly TestPacket[], grouped: boolean) => readonly TestPacket[];
 }
 
-/** TAP test exchanges. In both, the writer coalesces the segments into a GSO frame. */
+/**
+ * Functions that send test frames through a TAP device. Both coalesce the segments into a GSO frame
+ * before writing.
+ */
 export interface TapExchanges {
   /**
    * Sends to a device without offloads, so the kernel segments the frame and completes the
@@ -53,14 +58,17 @@ export interface TapExchanges {
 export function verifyUdpOffloads(offloads: Offloads, exchanges: UdpExchanges): void {
   const sent = makeDatagrams();
   if (offloads.enabled('udp-segment')) {
-    const fault = findPacketMismatch(sent, exchanges.cut(sent));
-    if (fault === null) offloads.confirm('udp-segment', SELF_TEST_PASSED);
-    else offloads.fail('udp-segment', `self-test failed: ${fault}`);
+    const mismatch = findPacketMismatch(sent, exchanges.cut(sent));
+    if (mismatch === null) offloads.confirm('udp-segment', SELF_TEST_PASSED);
+    else offloads.fail('udp-segment', `self-test failed: ${mismatch}`);
   }
   if (offloads.enabled('udp-gro')) {
-    const fault = findPacketMismatch(sent, exchanges.joined(sent, offloads.enabled('udp-segment')));
-    if (fault === null) offloads.confirm('udp-gro', SELF_TEST_PASSED);
-    else offloads.fail('udp-gro', `self-test failed: ${fault}`);
+    const mismatch = findPacketMismatch(
+      sent,
+      exchanges.joined(sent, offloads.enabled('udp-segment')),
+    );
+    if (mismatch === null) offloads.confirm('udp-gro', SELF_TEST_PASSED);
+    else offloads.fail('udp-gro', `self-test failed: ${mismatch}`);
   }
 }
 
@@ -69,26 +77,28 @@ export function verifyTapOffloads(offloads: Offloads, exchanges: TapExchanges): 
   for (const isIpv6 of [false, true]) {
     const family = isIpv6 ? 'IPv6' : 'IPv4';
     const open = [makeTestFrame(isIpv6, UDP, 1, true)];
-    const fault = findPacketMismatch([makeTestFrame(isIpv6, UDP, 1)], exchanges.toPlain(open));
-    if (fault !== null) offloads.fail('tap-checksum', `self-test failed over ${family}: ${fault}`);
+    const mismatch = findPacketMismatch([makeTestFrame(isIpv6, UDP, 1)], exchanges.toPlain(open));
+    if (mismatch !== null)
+      offloads.fail('tap-checksum', `self-test failed over ${family}: ${mismatch}`);
     if (!offloads.enabled('tap-checksum')) return;
     const datagrams = makeTestSegments(isIpv6, UDP);
-    const udpFault =
+    const udpMismatch =
       findPacketMismatch(datagrams, exchanges.toPlain(datagrams)) ??
       findPacketMismatch(datagrams, exchanges.toCutting(datagrams));
-    if (udpFault !== null) offloads.fail('tap-udp', `self-test failed over ${family}: ${udpFault}`);
+    if (udpMismatch !== null)
+      offloads.fail('tap-udp', `self-test failed over ${family}: ${udpMismatch}`);
     const segments = makeTestSegments(isIpv6, TCP);
-    const joinFault = findPacketMismatch(segments, exchanges.toPlain(segments));
-    if (joinFault !== null) {
-      offloads.fail('tap-join', `self-test failed over ${family}: ${joinFault}`);
+    const coalescingMismatch = findPacketMismatch(segments, exchanges.toPlain(segments));
+    if (coalescingMismatch !== null) {
+      offloads.fail('tap-join', `self-test failed over ${family}: ${coalescingMismatch}`);
       // Segmentation cannot be tested if coalescing is broken, because there are no valid GSO
       // frames to read.
       continue;
     }
     if (!offloads.enabled('tap-segmentation')) continue;
-    const cutFault = findPacketMismatch(segments, exchanges.toCutting(segments));
-    if (cutFault !== null)
-      offloads.fail('tap-segmentation', `self-test failed over ${family}: ${cutFault}`);
+    const segmentationMismatch = findPacketMismatch(segments, exchanges.toCutting(segments));
+    if (segmentationMismatch !== null)
+      offloads.fail('tap-segmentation', `self-test failed over ${family}: ${segmentationMismatch}`);
   }
   for (const name of ['tap-checksum', 'tap-join', 'tap-segmentation', 'tap-udp'] as const) {
     offloads.confirm(name, SELF_TEST_PASSED);

@@ -31,7 +31,10 @@ import { type OffloadName, SELF_TEST_PASSED } from './offloads.js';
 const STATUS_TIMEOUT_MS = 3000;
 /** How long to wait for the thread to handle `close` before terminating it. */
 const CLOSE_TIMEOUT_MS = 2000;
-/** Interval for polling whether the thread has loaded, which takes a few hundred milliseconds. */
+/**
+ * Interval for checking whether the data plane thread has loaded. Loading takes a few hundred
+ * milliseconds.
+ */
 const LOADED_POLL_MS = 5;
 /** Maximum number of outstanding status requests. */
 const MAX_STATUS_REQUESTS = 64;
@@ -51,14 +54,20 @@ export class SleeveOverlay implements Overlay {
   onDeviceEvent: (event: DeviceEvent) => void = () => {};
   /** Called for each IGMP or MLD event snooped from local workloads. */
   onGroupMessage: (message: GroupMessage) => void = () => {};
-  /** Called when a lane sees a source MAC address that the primary data plane should learn. */
+  /**
+   * Called when a lane (an additional data plane thread) sees a source MAC address that the primary
+   * thread should learn.
+   */
   onHeard: (heard: ObservedMac) => void = () => {};
   /**
-   * The lanes of the primary data plane, which includes them in its status, liveness check and
-   * shutdown.
+   * The additional data plane threads. The primary data plane includes them in its status, liveness
+   * check and shutdown.
    */
   lanes: readonly SleeveOverlay[] = [];
-  /** A lane's last status, kept after its thread exits so that summed counters never decrease. */
+  /**
+   * The last status of an additional data plane thread. It is kept after the thread exits, so that
+   * summed counters never decrease.
+   */
   #lastStatus: SleeveStatus | null = null;
   readonly #log: Logger;
   readonly #thread: DataPlaneThread;
@@ -247,13 +256,13 @@ export class SleeveOverlay implements Overlay {
     this.#send({ type: 'heard', heard });
   }
 
-  /** Makes a lane open its queue on the recreated TAP device. */
+  /** Makes a lane (an additional data plane thread) open its queue on the recreated TAP device. */
   reopenTap(): void {
     this.#send({ type: 'reopen-tap' });
   }
 
   /**
-   * Returns the data plane status, with counters summed over all lanes.
+   * Returns the data plane status, with counters summed over all data plane threads.
    * @throws {WeaveError} `data-plane-stuck` or `data-plane-ended`.
    */
   async status(): Promise<SleeveStatus> {
@@ -306,8 +315,8 @@ export class SleeveOverlay implements Overlay {
   }
 
   /**
-   * Returns the time since the slowest running loop started its last round. This is under a second
-   * unless a loop has hung.
+   * Returns the longest time since any data plane thread started a loop iteration. This is under a
+   * second unless a thread has hung.
    */
   loopAgeMs(): number {
     if (this.#state !== 'running') return Number.POSITIVE_INFINITY;
@@ -315,7 +324,7 @@ export class SleeveOverlay implements Overlay {
     return Math.max(...running.map((plane) => plane.#thread.ageMs()));
   }
 
-  /** Stops the thread and its lanes, and resolves once the device and sockets are closed. */
+  /** Stops all data plane threads, and resolves once the TAP device and sockets are closed. */
   async close(): Promise<void> {
     if (this.#state === 'running') this.#closeThread();
     await Promise.all([this.#thread.exited, ...this.lanes.map((lane) => lane.close())]);
@@ -420,7 +429,7 @@ function stuckError(): WeaveError {
   return new WeaveError('data-plane-stuck', 'the data plane is not responding');
 }
 
-/** Adds a lane's counters to the status of the primary data plane. */
+/** Adds the counters of an additional data plane thread to the status of the primary thread. */
 function sumStatus(sum: SleeveStatus, lane: SleeveStatus): SleeveStatus {
   const traffic = new Map(sum.traffic.map((each) => [each.peer, each]));
   for (const each of lane.traffic) {

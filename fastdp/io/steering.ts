@@ -26,13 +26,15 @@ const KEY = -8;
 const IP = -56;
 
 /**
- * Handles that can be passed to other threads, since file descriptors are shared across the
- * process.
+ * File descriptors and shared memory for TAP queue steering. They can be passed to any thread in
+ * the process.
  */
 export interface SteeringHandles {
   readonly whereFd: number;
   readonly programFd: number;
-  /** A shared Int32 that is incremented on every change to the `where` map. */
+  /**
+   * A shared Int32 that is incremented on every change to the eBPF map of MAC addresses (`where`).
+   */
   readonly changes: SharedArrayBuffer;
 }
 
@@ -42,7 +44,10 @@ export class QueueSteering {
   readonly program: BpfProgram;
   readonly #where = BpfMap.create('weave_where', SHAPE);
   readonly #queues = BpfMap.create('weave_queues', SHAPE);
-  /** The lanes that can reach each peer. BOUNDED by the number of connections. */
+  /**
+   * The lanes (additional data plane threads) that can reach each peer. BOUNDED by the number of
+   * connections.
+   */
   readonly #lanes = new Map<PeerName, readonly number[]>();
 
   /**
@@ -57,12 +62,12 @@ export class QueueSteering {
   }
 
   /**
-   * Adds or removes a lane for a peer. Flows to the peer are hashed across its lanes and the
-   * primary data plane.
+   * Sets whether a lane (an additional data plane thread) may carry traffic to a peer. Flows to the
+   * peer are hashed across its usable lanes and the primary thread.
    */
   setLane(peer: PeerName, lane: number, isUsable: boolean): void {
     const others = (this.#lanes.get(peer) ?? []).filter((other) => other !== lane);
-    // Sort the lanes so that both ends map a flow to the same lane.
+    // // Sort the thread numbers so that both peers assign a flow to the same thread.
     const lanes = isUsable ? [...others, lane].sort() : others;
     if (lanes.length === 0) {
       this.#lanes.delete(peer);
@@ -84,8 +89,8 @@ export class QueueSteering {
 }
 
 /**
- * A shared copy of the MAC table in the `where` map. The primary data plane writes it, and lanes
- * read it.
+ * A copy of the MAC table in the eBPF map named `where`. The primary data plane thread writes it,
+ * and the other data plane threads read it.
  */
 export class SharedMacs implements MacObserver, ReadonlyMacTable {
   readonly #localPeer: PeerName;

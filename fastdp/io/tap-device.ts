@@ -53,7 +53,7 @@ export class TapDevice implements TapPort {
   /** Receives frames punted by the kernel fast path. Null while the fast path is not in use. */
   onPuntedFrame: PuntedFrameSink | null = null;
   readonly #splitter = new FrameSplitter();
-  readonly #joiner: SegmentCoalescer;
+  readonly #coalescer: SegmentCoalescer;
   readonly #addresses = new AddressCache();
   readonly #noHeader = new Memory(VNET_HEADER_BYTES);
   /** The vnet header for a single frame with a partial checksum. */
@@ -63,10 +63,10 @@ export class TapDevice implements TapPort {
   readonly #partialChecksum = new PartialChecksum();
   /** Size of the vnet header, or 0 if checksum offload is disabled. */
   readonly #vnetBytes: number;
-  readonly #joins: boolean;
+  readonly #coalesces: boolean;
   #tap: Tap | null;
   #isDown = false;
-  /** When to try recreating the device. Valid only while the device is missing. */
+  /** The time at which to try recreating the device. Valid only while the device is missing. */
   #reopenAtMs = 0;
   #lostCode = '';
 
@@ -84,7 +84,7 @@ export class TapDevice implements TapPort {
     this.#options = options;
     this.#onEvent = onEvent;
     this.#vnetBytes = options.offloads.enabled('tap-checksum') ? VNET_HEADER_BYTES : 0;
-    this.#joins = options.offloads.enabled('tap-join');
+    this.#coalesces = options.offloads.enabled('tap-join');
     this.#partialChecksumHeader.bytes[VnetField.flags] = NEEDS_CHECKSUM;
     this.#tap = openTap(options);
     if (!this.#tap.supportsUdpGso)
@@ -94,7 +94,7 @@ export class TapDevice implements TapPort {
         this.#writeSingle(buffer, offset, frameBytes, mayBePartial),
       writeJoined: (buffer, frame) => this.#writeJoined(buffer, frame),
     };
-    this.#joiner = new SegmentCoalescer(sink, options.offloads.enabled('tap-udp'));
+    this.#coalescer = new SegmentCoalescer(sink, options.offloads.enabled('tap-udp'));
   }
 
   /** The interface name assigned by the kernel. */
@@ -107,7 +107,7 @@ export class TapDevice implements TapPort {
     return this.#tap?.fd ?? -1;
   }
 
-  /** When to call `reopen`, or null while the device exists. */
+  /** The time at which `reopen` should be called, or null while the device exists. */
   get reopenAtMs(): number | null {
     return this.#tap === null ? this.#reopenAtMs : null;
   }
@@ -117,7 +117,7 @@ export class TapDevice implements TapPort {
    * coalesced.
    */
   setStableBuffer(buffer: Uint8Array): void {
-    this.#joiner.setStableBuffer(buffer);
+    this.#coalescer.setStableBuffer(buffer);
   }
 
   /**
@@ -128,13 +128,14 @@ export class TapDevice implements TapPort {
   drain(
     limit: number,
     onFrame: FrameSink,
-    onLarge: GsoFrameSink,
+    onGsoFrame: GsoFrameSink,
     nowMs: number,
-    isEnough: () => boolean = () => false,
+    shouldStop: () => boolean = () => false,
   ): boolean {
-    for (let count = 0; count < limit && !isEnough(); ) {
+    for (let count = 0; count < limit && !shouldStop(); ) {
       if (this.#tap === null) return false;
-      // Without a vnet header, leave its space zeroed, which is a valid header for a plain frame.
+      // // If the device has no vnet header, leave that part of the buffer zeroed. An all-zero
+      // header describes an ordinary frame.
       const skipped = VNET_HEADER_BYTES - this.#vnetBytes;
       const read = this.#tap.read(this.#memory.address + skipped, CAPTURE_BYTES - skipped);
       const bytes = read > 0 ? read + skipped : read;
@@ -145,7 +146,7 @@ export class TapDevice implements TapPort {
       this.reads++;
       const { bytes: buffer, view } = this.#memory;
       const frames =
-        this.#splitPunted(bytes) ?? this.#splitter.split(buffer, view, bytes, onFrame, onLarge);
+        this.#splitPunted(bytes) ?? this.#splitter.split(buffer, view, bytes, onFrame, onGsoFrame);
       if (frames < 0) this.malformed++;
       count += Math.max(1, frames);
     }
@@ -158,13 +159,13 @@ export class TapDevice implements TapPort {
    */
   write(buffer: Uint8Array, offset: number, frameBytes: number, mayBePartial: boolean): boolean {
     if (this.#tap === null || offset < 0 || offset + frameBytes > buffer.length) return false;
-    if (!this.#joins) return this.#writeSingle(buffer, offset, frameBytes, mayBePartial);
-    return this.#joiner.write(buffer, offset, frameBytes, mayBePartial);
+    if (!this.#coalesces) return this.#writeSingle(buffer, offset, frameBytes, mayBePartial);
+    return this.#coalescer.write(buffer, offset, frameBytes, mayBePartial);
   }
 
   /** Writes any frames that are queued for coalescing. */
   flush(): void {
-    this.#joiner.flush();
+    this.#coalescer.flush();
   }
 
   /** Tries to recreate a deleted device if the retry time has passed. */
@@ -173,7 +174,7 @@ export class TapDevice implements TapPort {
     try {
       this.openAgain();
     } catch (error) {
-      this.#lose(errorCode(error), nowMs);
+      this.#handleDeviceLost(errorCode(error), nowMs);
     }
   }
 
@@ -216,12 +217,13 @@ export class TapDevice implements TapPort {
   #fail(errorNumber: number, nowMs: number): void {
     this.#tap?.close();
     this.#tap = null;
-    this.#lose(errnoName(errorNumber), nowMs);
+    this.#handleDeviceLost(errnoName(errorNumber), nowMs);
   }
 
   /** Schedules a reopen and reports the lost device, unless the same error was already reported. */
-  #lose(code: string, nowMs: number): void {
-    // A lane reopens only on command, because the order of opening determines its queue index.
+  #handleDeviceLost(code: string, nowMs: number): void {
+    // // Additional data plane threads reopen only on command, because the order of opening
+    // determines their queue indexes.
     const isLane = this.#options.steeringFd !== undefined;
     this.#reopenAtMs = isLane ? Number.POSITIVE_INFINITY : nowMs + REOPEN_MS;
     if (code === this.#lostCode) return;

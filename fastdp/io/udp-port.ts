@@ -11,8 +11,8 @@ import type { DatagramPort, SendFailure } from '../port-interfaces.js';
 import { CAPTURE_BYTES } from './tap-device.js';
 
 /**
- * Size of the send arena. It holds several maximum-size datagrams; a typical round uses about 100
- * KiB.
+ * Size of the send buffer (the arena). It holds several maximum-size datagrams. One loop iteration
+ * typically uses about 100 KiB.
  */
 const ARENA_BYTES = 512 * 1024;
 /** Number of messages per receive call. With UDP GRO, each holds up to 64 KiB of datagrams. */
@@ -33,12 +33,12 @@ export class UdpPort implements DatagramPort {
   readonly scratch: Uint8Array;
   onSendFailure: (failure: SendFailure) => void = () => {};
   /**
-   * Buffer for frames read from the TAP device. It shares an allocation with the arena, which makes
-   * copies cheaper.
+   * Buffer for frames read from the TAP device. It shares an allocation with the send buffer, so
+   * copying between them is cheaper.
    */
   readonly captureMemory: Memory;
   /**
-   * Buffer for received datagrams. It shares an allocation with the arena, which makes relaying
+   * Buffer for received datagrams. It shares an allocation with the send buffer, so relaying is
    * cheaper.
    */
   readonly receiveMemory: Memory;
@@ -46,11 +46,13 @@ export class UdpPort implements DatagramPort {
   readonly #ipv4: Batches | null;
   readonly #ipv6: Batches | null;
   readonly #all: readonly SendBatch[];
-  readonly #handleFailure = (connId: number, errno: number, way: UnderlayPath): void => {
-    const pathMtuBytes = errno === Errno.EMSGSIZE ? this.#pathMtu(way) : 0;
+  readonly #handleFailure = (connId: number, errno: number, path: UnderlayPath): void => {
+    const pathMtuBytes = errno === Errno.EMSGSIZE ? this.#pathMtu(path) : 0;
     this.onSendFailure({ connId, errno, pathMtuBytes });
   };
-  /** Arena offset of the current or next reservation. All data before it is queued for sending. */
+  /**
+   * Offset of the first unused byte in the send buffer. All data before it is queued for sending.
+   */
   #next = 0;
   /** Whether any send batch is full. */
   #isFull = false;
@@ -99,8 +101,8 @@ export class UdpPort implements DatagramPort {
     for (const batch of this.#all) batch.disableGso();
   }
 
-  setGsoDisabled(connId: number, isSingle: boolean): void {
-    for (const batch of this.#all) batch.setGsoDisabled(connId, isSingle);
+  setGsoDisabled(connId: number, isDisabled: boolean): void {
+    for (const batch of this.#all) batch.setGsoDisabled(connId, isDisabled);
   }
 
   reserve(bytes: number): number {
@@ -111,13 +113,13 @@ export class UdpPort implements DatagramPort {
   commit(
     bytes: number,
     segmentBytes: number,
-    way: UnderlayPath,
+    path: UnderlayPath,
     df: boolean,
     connId: number,
   ): void {
-    const batches = (way.remote.family === 4 ? this.#ipv4 : this.#ipv6) as Batches;
+    const batches = (path.remote.family === 4 ? this.#ipv4 : this.#ipv6) as Batches;
     const batch = df ? batches.df : batches.plain;
-    batch.add(this.#memory.address + this.#next, bytes, segmentBytes, way, connId);
+    batch.add(this.#memory.address + this.#next, bytes, segmentBytes, path, connId);
     this.#isFull ||= batch.full;
     // Leave no gap, so that consecutive datagrams of equal size can form one UDP GSO batch.
     this.#next += bytes;
@@ -132,11 +134,11 @@ export class UdpPort implements DatagramPort {
   }
 
   /** Returns the kernel's path MTU for a destination, or 0 if it is unavailable. */
-  #pathMtu(way: UnderlayPath): number {
-    if (way === this.#cachedMtuPath) return this.#cachedMtu;
-    this.#cachedMtuPath = way;
+  #pathMtu(path: UnderlayPath): number {
+    if (path === this.#cachedMtuPath) return this.#cachedMtu;
+    this.#cachedMtuPath = path;
     try {
-      this.#cachedMtu = pathMtu(way);
+      this.#cachedMtu = pathMtu(path);
     } catch {
       // The route may have just been removed. The link treats 0 as an unknown path MTU.
       this.#cachedMtu = 0;

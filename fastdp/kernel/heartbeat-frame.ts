@@ -21,8 +21,8 @@ const MIN_FRAME_BYTES = 30;
 /** Frame lengths that identify the liveness probes and replies exchanged by v3 peers. */
 export const SHORT_HEARTBEAT = { answer: MIN_FRAME_BYTES, question: MIN_FRAME_BYTES + 1 } as const;
 /**
- * The bytes `WNK` and a version. Identifies a v3 peer, which supports all control tags and sends
- * heartbeats only while frames flow.
+ * Heartbeat marker: the ASCII bytes `WNK` and a version number. The marker identifies a v3 peer.
+ * Such peers support all control tags and send heartbeats only while frames flow.
  */
 const MARK = 0x574e_4b01;
 /**
@@ -30,7 +30,7 @@ const MARK = 0x574e_4b01;
  */
 const REST_AT = 22;
 
-/** Sub-tags of the fastdp overlay's control messages. */
+/** Sub-tags of the control messages that the fastdp transport sends. */
 export const HeartbeatTag = {
   /**
    * Acknowledges a heartbeat. A v3 peer includes the frame length (u16be); a legacy peer sends no
@@ -40,7 +40,7 @@ export const HeartbeatTag = {
   // Tag 1 carries Weave Net 2's IPsec keys, and is sent even on unencrypted connections.
   /** Reports that heartbeats have stopped arriving. The peer replies with `alive`. v3 only. */
   silent: 2,
-  /** Replies to `silent`: the router is running and has sent another heartbeat. */
+  /** The reply to `silent`. Confirms that the router is running and has sent another heartbeat. */
   alive: 3,
   /**
    * Reports an overdue heartbeat, and asks the peer to send another and recheck the path MTU. v3
@@ -50,7 +50,9 @@ export const HeartbeatTag = {
   /** Request and reply for measuring the RTT. v3 only. */
   echo: 5,
   echoed: 6,
-  /** Reports that sent frames get no response, and asks the peer to recheck the path MTU. */
+  /**
+   * Reports that the peer has not responded to recent frames, and asks it to recheck the path MTU.
+   */
   unanswered: 7,
 } as const;
 
@@ -68,8 +70,11 @@ export function encodeHeartbeat(uid: bigint, vni: number, frameBytes: number): U
   return datagram;
 }
 
-/** Parses bytes 22 to 29 of a heartbeat, which hold the frame length and the v3 marker. */
-export function readHeartbeat(rest: Uint8Array): { frameBytes: number; isOurs: boolean } {
-  const view = new DataView(rest.buffer, rest.byteOffset, rest.byteLength);
+/**
+ * Parses bytes 22 to 29 of a heartbeat. They hold the frame length and a marker that identifies v3
+ * peers.
+ */
+export function readHeartbeat(fieldBytes: Uint8Array): { frameBytes: number; isOurs: boolean } {
+  const view = new DataView(fieldBytes.buffer, fieldBytes.byteOffset, fieldBytes.byteLength);
   return { frameBytes: view.getUint16(0), isOurs: view.getUint32(24 - REST_AT) === MARK };
 }

@@ -125,8 +125,8 @@ interface Path {
   frames: FrameCounts | null;
   confirmedMs: number | null;
   /**
-   * The address from which frames are accepted and whether it may relay, or null if none is
-   * accepted yet.
+   * The neighbour's allowed source address, and whether the neighbour may relay frames for other
+   * peers. Null until an address is allowed.
    */
   admitted: { readonly remoteIp: Ip; readonly relays: boolean } | null;
   /** The route for outgoing frames, or null if the path is not in use. */
@@ -139,7 +139,7 @@ interface Path {
 interface Lingering extends Omit<KernelRoute, 'vni'> {
   /** The remote peer, or null if the path was inherited from the previous router. */
   readonly peer: PeerName | null;
-  readonly ownShortId: number;
+  readonly localShortId: number;
   readonly sinceMs: number;
 }
 
@@ -160,8 +160,8 @@ export class KernelPaths {
   readonly #lingering = new Map<number, Lingering>();
   readonly #entries = new Map<number, Entry>();
   /**
-   * Former senders that are still accepted until a deadline. BOUNDED by the number of map changes
-   * within RETIRE_MS.
+   * Obsolete VXLAN senders whose frames are still accepted until a deadline. BOUNDED by the number
+   * of map changes within RETIRE_MS.
    */
   #retired: { readonly pair: VxlanSender; readonly untilMs: number }[] = [];
   #shortIds: ReadonlyMap<PeerName, number> = new Map();
@@ -192,8 +192,8 @@ export class KernelPaths {
       if (!isWanted) this.#deps.tables.refuse(pair);
     }
     for (const [shortId, { remoteIp, localIp, vni, maxFrameBytes }] of routes) {
-      const ownShortId = vniSource(vni);
-      const path = { peer: null, ownShortId, remoteIp, localIp, maxFrameBytes, sinceMs: nowMs };
+      const localShortId = vniSource(vni);
+      const path = { peer: null, localShortId, remoteIp, localIp, maxFrameBytes, sinceMs: nowMs };
       this.#lingering.set(shortId, path);
     }
     this.#syncMaps(nowMs);
@@ -206,9 +206,10 @@ export class KernelPaths {
   prepare(peering: OverlayPeering, nowMs: number): void {
     const { connId, remotePeer, connectionUid } = peering;
     if (this.#paths.has(connId)) return;
-    const refusal = this.#refusalOf(peering);
+    const refusal = this.#findRefusalReason(peering);
     if (refusal !== null) {
-      // Remove lingering plaintext paths to this peer, since the new connection may be encrypted.
+      // // Remove any plaintext paths left over from earlier connections to this peer, because the
+      // new connection may be encrypted.
       this.#endLingering((path, shortId) => {
         const samePeer = this.#isPeer(remotePeer, path, shortId);
         return samePeer || path.remoteIp === peering.remoteIp;
@@ -247,20 +248,20 @@ export class KernelPaths {
     this.#begin(path, nowMs);
   }
 
-  /** Handles a control message from the neighbour's fastdp overlay. The payload is untrusted. */
+  /** Handles a fastdp control message from the neighbour. The payload is untrusted. */
   handleControl(connId: number, subTag: number, data: Uint8Array, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
-    // Poll first: if the peer's heartbeat has already arrived, this message may complete the
-    // handshake.
+    // // Poll the heartbeat map first. If the peer's heartbeat has already arrived, this message
+    // may complete the handshake.
     this.#pollPath(path, nowMs);
     path.lifecycle.handleControl(subTag, data, nowMs);
     this.#drain(path, nowMs);
   }
 
   /**
-   * Acknowledges a rekey immediately. The fast path has no keys, but the session waits for every
-   * overlay.
+   * Acknowledges a rekey immediately. The fast path has no keys, but the session waits for an
+   * acknowledgement from every transport.
    */
   renewKey(connId: number, epoch: number): void {
     this.#events.push({ type: 'key-ready', connId, epoch });
@@ -274,7 +275,10 @@ export class KernelPaths {
     this.#drain(path, nowMs);
   }
 
-  /** Handles a closed connection, whose path may linger. Unknown connection IDs are ignored. */
+  /**
+   * Handles a closed connection. Its path may stay in use for up to PATH_LINGER_MS. Unknown
+   * connection IDs are ignored.
+   */
   stop(connId: number, nowMs: number): void {
     const path = this.#paths.get(connId);
     if (path === undefined) return;
@@ -282,11 +286,11 @@ export class KernelPaths {
     if (path.confirmedMs !== null) this.#deps.tables.ignoreHeartbeats(path.uid);
     const { peer, used } = path;
     const shortId = this.#shortIds.get(peer);
-    const ownShortId = this.#shortIds.get(this.#options.localPeer);
+    const localShortId = this.#shortIds.get(this.#options.localPeer);
     const isLast = [...this.#paths.values()].every((other) => other.peer !== peer);
-    const isKnown = shortId !== undefined && ownShortId !== undefined;
+    const isKnown = shortId !== undefined && localShortId !== undefined;
     if (used !== null && isLast && isKnown && !path.isPinned) {
-      this.#lingering.set(shortId, { peer, ownShortId, ...used, sinceMs: nowMs });
+      this.#lingering.set(shortId, { peer, localShortId, ...used, sinceMs: nowMs });
     }
     this.#syncMaps(nowMs);
     if (path.isPinned) this.#refuseRetired(({ remoteIp }) => remoteIp === path.admitted?.remoteIp);
@@ -351,7 +355,7 @@ export class KernelPaths {
     return found;
   }
 
-  #refusalOf(peering: OverlayPeering): { code: string; reason: string } | null {
+  #findRefusalReason(peering: OverlayPeering): { code: string; reason: string } | null {
     const { cipher, remoteIp, remotePort } = peering;
     if (this.#abandoned !== null) return { code: 'kernel-path-lost', reason: this.#abandoned };
     if (cipher !== 'none') return { code: 'encrypted', reason: 'the connection is encrypted' };
@@ -367,8 +371,8 @@ export class KernelPaths {
   }
 
   /**
-   * Starts probing once the connection is confirmed and both short IDs, which form the VNI, are
-   * known.
+   * Starts probing a path once its connection is confirmed and both peers' short IDs are known. The
+   * short IDs form the VNI.
    */
   #begin(path: Path, nowMs: number): void {
     if (path.confirmedMs === null || this.#pairTo(path) === null) return;
@@ -440,26 +444,26 @@ export class KernelPaths {
   /** Returns the address and VNI for sending to the neighbour, or null if a short ID is unknown. */
   #pairTo({ peer, lifecycle }: Path): VxlanSender | null {
     const shortId = this.#shortIds.get(peer);
-    const ownShortId = this.#shortIds.get(this.#options.localPeer);
-    if (shortId === undefined || ownShortId === undefined) return null;
-    return { remoteIp: lifecycle.remoteIp, vni: makeVni(ownShortId, shortId) };
+    const localShortId = this.#shortIds.get(this.#options.localPeer);
+    if (shortId === undefined || localShortId === undefined) return null;
+    return { remoteIp: lifecycle.remoteIp, vni: makeVni(localShortId, shortId) };
   }
 
   /** Synchronises the eBPF maps with the current paths, lingering paths and short IDs. */
   #syncMaps(nowMs: number): void {
     const wanted = new Map<number, Entry>();
     for (const [shortId, path] of this.#lingering) {
-      const { ownShortId, remoteIp, localIp, maxFrameBytes } = path;
+      const { localShortId, remoteIp, localIp, maxFrameBytes } = path;
       wanted.set(shortId, {
-        route: { remoteIp, localIp, vni: makeVni(ownShortId, shortId), maxFrameBytes },
-        pairs: [{ remoteIp, vni: makeVni(shortId, ownShortId) }],
+        route: { remoteIp, localIp, vni: makeVni(localShortId, shortId), maxFrameBytes },
+        pairs: [{ remoteIp, vni: makeVni(shortId, localShortId) }],
       });
     }
-    const ownShortId = this.#shortIds.get(this.#options.localPeer);
+    const localShortId = this.#shortIds.get(this.#options.localPeer);
     for (const path of this.#paths.values()) {
       const shortId = this.#shortIds.get(path.peer);
-      const isKnown = shortId !== undefined && ownShortId !== undefined;
-      if (isKnown) this.#addWanted(wanted, path, shortId, ownShortId);
+      const isKnown = shortId !== undefined && localShortId !== undefined;
+      if (isKnown) this.#addWanted(wanted, path, shortId, localShortId);
       this.#reportState(path, isKnown && path.used !== null);
     }
     for (const shortId of new Set([...this.#entries.keys(), ...wanted.keys()])) {
@@ -468,17 +472,17 @@ export class KernelPaths {
   }
 
   /**
-   * Adds a path to the desired map contents. A lingering route is kept until the new path is in
-   * use.
+   * Adds a path to the desired map contents. Any route left over from an earlier connection is kept
+   * until the new path is in use.
    */
-  #addWanted(wanted: Map<number, Entry>, path: Path, shortId: number, ownShortId: number): void {
+  #addWanted(wanted: Map<number, Entry>, path: Path, shortId: number, localShortId: number): void {
     const { admitted, used } = path;
     const before = wanted.get(shortId) ?? NO_ENTRY;
-    const route = used === null ? before.route : { ...used, vni: makeVni(ownShortId, shortId) };
+    const route = used === null ? before.route : { ...used, vni: makeVni(localShortId, shortId) };
     let { pairs } = before;
     if (admitted !== null) {
       const { remoteIp, relays } = admitted;
-      pairs = [{ remoteIp, vni: makeVni(shortId, ownShortId) }];
+      pairs = [{ remoteIp, vni: makeVni(shortId, localShortId) }];
       if (relays) pairs = [...pairs, { remoteIp, vni: ANY_VNI }];
     }
     wanted.set(shortId, { route, pairs });

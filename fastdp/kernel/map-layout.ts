@@ -3,7 +3,8 @@
  * frames punted to user space. Numbers are little-endian unless stated otherwise. IP addresses are
  * 16 bytes in network order, with IPv4 stored as `::ffff:a.b.c.d`.
  *
- * Increment LAYOUT after any layout change, so that a new router does not adopt incompatible maps.
+ * Increment MAP_LAYOUT_VERSION after any layout change, so that a new router does not adopt
+ * incompatible maps.
  */
 
 /** Layout version, which is included in the map names. */
@@ -48,7 +49,7 @@ export const TunnelFlag = { ipv6: 1, noChecksum: 2, dontFragment: 4 } as const;
 /**
  * Layout of the `routes` map, which is indexed by short ID. The value is all zeros if the peer has
  * no path.
- * value: 0 tunnel key (44) · 44 tunnel flags · 48 maximum frame size, including the Ethernet header ·
+ * value: 0 tunnel key (44) · 44 tunnel flags · 48 maximum frame size with Ethernet header ·
  * 52 MSS clamping flag, which punts TCP SYNs to the router
  */
 export const ROUTES_MAP_LAYOUT = {

@@ -24,32 +24,32 @@ import { COUNTER_POLL_MS, MAX_ROUND_TRIP_MS, ReplyMonitor } from './reply-monito
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;
 /**
- * Number of unacknowledged heartbeats before backing off. By then the port is probably blocked
- * permanently.
+ * Number of unacknowledged heartbeats before backing off. After this many failures, the VXLAN port
+ * is probably blocked permanently.
  */
 const TRIES_BEFORE_BACKOFF = 60;
 const BACKOFF_MS = 30_000;
 /** Heartbeat interval while frames are flowing. */
 const HEARTBEAT_MS = 500;
 /**
- * Age after which a heartbeat is overdue if frames are still arriving. Allows for one poll interval
- * at each end.
+ * Time after which the next heartbeat is overdue while frames are still arriving. It includes one
+ * poll interval at each end.
  */
 const DUE_MS = HEARTBEAT_MS + 2 * COUNTER_POLL_MS;
 /** Interval between requests for an overdue heartbeat. */
 const OVERDUE_RETRY_MS = 300;
 const V3_SILENT_MS = 5_000;
-/** Number of copies of each probe and reply, so that a path with one-third packet loss stays up. */
+/** Number of copies sent of each probe and reply, so that a path with 33% packet loss stays up. */
 const COPIES = 3;
 /** Heartbeat timeout for legacy peers, matching the timeout in Weave Net 2. */
 const LEGACY_SILENT_MS = 60_000;
 /**
- * Interval between heartbeats and path MTU checks for a legacy peer, which does not report missed
- * heartbeats.
+ * Interval between heartbeats and path MTU checks for a legacy peer. Legacy peers do not report
+ * missed heartbeats.
  */
 const LEGACY_HEARTBEAT_MS = 10_000;
-/** How long to wait for the heartbeat that the peer sends along with `alive`. */
-const LAST_CHANCE_MS = 500;
+/** How long to wait for a heartbeat after the peer's `alive` control message arrives. */
+const ALIVE_GRACE_MS = 500;
 /** Number of unacknowledged heartbeats before a smaller size is tried. */
 const TRIES_PER_SIZE = 3;
 /**
@@ -65,7 +65,9 @@ export type PathState = 'prepared' | 'probing' | 'in-use';
 export type PathAction =
   | { readonly type: 'send-heartbeat'; readonly frameBytes: number }
   | { readonly type: 'control'; readonly subTag: number; readonly data: Uint8Array }
-  /** Requests a check of the sleeve link and its path MTU. */
+  /**
+   * Requests a reachability and path MTU check on the user-space (sleeve) link to the same peer.
+   */
   | { readonly type: 'doubt' }
   /** Accepts frames from this address, including relayed frames if `relays` is true. */
   | { readonly type: 'admit'; readonly remoteIp: Ip; readonly relays: boolean }
@@ -87,10 +89,10 @@ export class PathLifecycle {
   #state: PathState = 'prepared';
   #heartbeatAtMs: number | null = null;
   #retryFullAtMs: number | null = null;
-  #askAtMs: number | null = null;
+  #heartbeatRequestAtMs: number | null = null;
   /** Deadline for the next heartbeat, after which the peer is considered silent. */
   #silentAtMs: number | null = null;
-  readonly #answers = new ReplyMonitor();
+  readonly #replyMonitor = new ReplyMonitor();
   #echoSentMs = 0;
   /** Whether frames were sent since the previous poll. */
   #isSending = false;
@@ -98,18 +100,20 @@ export class PathLifecycle {
    * Times at which the last full-size heartbeat was sent and received, and the last probe was sent.
    */
   #sentMs = Number.NEGATIVE_INFINITY;
-  #heardMs = Number.NEGATIVE_INFINITY;
-  #askedMs = Number.NEGATIVE_INFINITY;
+  #receivedMs = Number.NEGATIVE_INFINITY;
+  #lastProbeMs = Number.NEGATIVE_INFINITY;
   #sent = 0;
   /** Size of the smallest heartbeat sent, or 0 if none has been sent. */
   #shortestSent = 0;
   /** Largest frame size that the peer has acknowledged, or 0 if it has acknowledged none. */
   #ackedBytes = 0;
   /** Whether the peer's heartbeats are arriving. */
-  #isHeard = false;
-  /** Deadline for a heartbeat, after which the path is taken out of use. */
+  #isReceivingHeartbeats = false;
+  /** The time at which the path is taken out of use unless a heartbeat arrives first. */
   #leaveAtMs: number | null = null;
-  /** Size of the last heartbeat received. Only a larger heartbeat is acknowledged again. */
+  /**
+   * Size of the last heartbeat received. A later heartbeat is acknowledged only if it is larger.
+   */
   #lastReceivedBytes = 0;
   #isV3Peer = false;
   /** Pending actions. BOUNDED, because the caller drains them after every input. */
@@ -145,7 +149,7 @@ export class PathLifecycle {
     if (this.#ackedBytes > frameBytes || acceptUnconfirmed) {
       this.#ackedBytes = frameBytes;
       if (this.#state === 'in-use') this.#state = 'probing';
-      // Send a heartbeat now, because the peer has probably missed one.
+      // // Send a heartbeat now, because the previous heartbeat was probably too large to arrive.
       this.#heartbeatAtMs = nowMs;
       this.#tryUse(nowMs);
     } else if (this.#state === 'in-use') {
@@ -160,16 +164,16 @@ export class PathLifecycle {
   handleFrames(hasSent: boolean, hasReceived: boolean, nowMs: number): void {
     this.#isSending = hasSent;
     if (this.#state !== 'in-use' || !this.#isV3Peer) return;
-    const isFirst = !this.#answers.isProbing;
-    this.#answers.handleFrames(hasSent, hasReceived, nowMs);
+    const isFirst = !this.#replyMonitor.isProbing;
+    this.#replyMonitor.handleFrames(hasSent, hasReceived, nowMs);
     if (this.#leaveIfDead(nowMs)) return;
-    // The remote kernel records only the latest heartbeat, so send one kind at a time. A full-size
-    // heartbeat also acts as a probe.
+    // // Send either a full-size heartbeat or a short probe, but not both, because the remote
+    // kernel records only the latest frame. A full-size heartbeat also acts as a probe.
     if (hasSent && nowMs >= this.#sentMs + HEARTBEAT_MS) {
       this.#heartbeatAtMs = nowMs;
-      this.#askedMs = nowMs;
-    } else if (this.#answers.isProbing && nowMs >= this.#askedMs + COUNTER_POLL_MS / 2) {
-      this.#askedMs = nowMs;
+      this.#lastProbeMs = nowMs;
+    } else if (this.#replyMonitor.isProbing && nowMs >= this.#lastProbeMs + COUNTER_POLL_MS / 2) {
+      this.#lastProbeMs = nowMs;
       this.#sendShort(SHORT_HEARTBEAT.question, isFirst ? 1 : COPIES);
     }
     if (hasReceived) this.#expectHeartbeat(nowMs);
@@ -177,35 +181,35 @@ export class PathLifecycle {
 
   /** Starts the overdue timers if the peer is sending traffic but its last heartbeat is too old. */
   #expectHeartbeat(nowMs: number): void {
-    if (!this.#isHeard || nowMs < this.#heardMs + DUE_MS) return;
-    this.#askAtMs ??= nowMs + OVERDUE_RETRY_MS;
+    if (!this.#isReceivingHeartbeats || nowMs < this.#receivedMs + DUE_MS) return;
+    this.#heartbeatRequestAtMs ??= nowMs + OVERDUE_RETRY_MS;
     this.#silentAtMs ??= nowMs + V3_SILENT_MS - DUE_MS;
   }
 
   /** Handles a valid heartbeat of `frameBytes` bytes from the peer. */
-  handleHeartbeat(remoteIp: Ip, frameBytes: number, isOurs: boolean, nowMs: number): void {
+  handleHeartbeat(remoteIp: Ip, frameBytes: number, isV3Peer: boolean, nowMs: number): void {
     if (this.#state === 'prepared') return;
-    this.#isV3Peer = isOurs;
-    if (isOurs && this.#handleShort(frameBytes, nowMs)) return;
-    if (!this.#isHeard || remoteIp !== this.#remoteIp) {
+    this.#isV3Peer = isV3Peer;
+    if (isV3Peer && this.#handleShort(frameBytes, nowMs)) return;
+    if (!this.#isReceivingHeartbeats || remoteIp !== this.#remoteIp) {
       // Only legacy peers relay over VXLAN. v3 peers relay over sleeve.
-      this.#actions.push({ type: 'admit', remoteIp, relays: !isOurs });
+      this.#actions.push({ type: 'admit', remoteIp, relays: !isV3Peer });
     }
     const hasMoved = remoteIp !== this.#remoteIp;
     this.#remoteIp = remoteIp;
-    if (!this.#isHeard && this.#sent > TRIES_BEFORE_BACKOFF) this.#startOver(nowMs);
-    // Send a heartbeat too, since the peer may be waiting for one.
-    if (!this.#isHeard) this.#heartbeatAtMs ??= nowMs;
+    if (!this.#isReceivingHeartbeats && this.#sent > TRIES_BEFORE_BACKOFF) this.#startOver(nowMs);
+    // // Send a heartbeat in return, because the peer may be waiting for it.
+    if (!this.#isReceivingHeartbeats) this.#heartbeatAtMs ??= nowMs;
     if (frameBytes > this.#lastReceivedBytes) {
       const data = Uint8Array.of(frameBytes >> 8, frameBytes & 0xff);
       this.#actions.push({ type: 'control', subTag: HeartbeatTag.heard, data });
     }
-    // Track decreases too, so that a later increase is acknowledged.
+    // // Also record a smaller heartbeat size, so that a later, larger heartbeat is acknowledged.
     this.#lastReceivedBytes = frameBytes;
-    this.#isHeard = true;
-    this.#heardMs = nowMs;
-    this.#silentAtMs = isOurs ? null : nowMs + LEGACY_SILENT_MS;
-    this.#askAtMs = null;
+    this.#isReceivingHeartbeats = true;
+    this.#receivedMs = nowMs;
+    this.#silentAtMs = isV3Peer ? null : nowMs + LEGACY_SILENT_MS;
+    this.#heartbeatRequestAtMs = null;
     this.#leaveAtMs = null;
     if (hasMoved && this.#state === 'in-use') this.#state = 'probing';
     this.#tryUse(nowMs);
@@ -224,7 +228,7 @@ export class PathLifecycle {
     if (this.#state === 'prepared') return;
     if (subTag === HeartbeatTag.silent) {
       this.#startOver(nowMs);
-      this.#forgetHeard();
+      this.#resetReceiveState();
       this.#sendControl(HeartbeatTag.alive);
       this.#leave('the peer is not receiving heartbeats from this host');
     }
@@ -232,17 +236,19 @@ export class PathLifecycle {
       this.#heartbeatAtMs = nowMs;
       this.#actions.push({ type: 'doubt' });
     }
-    // Do not send a heartbeat here, because it would overwrite our probe replies in the peer's map.
+    // // Do not send a heartbeat here, because it would overwrite this host's probe reply in the
+    // peer's eBPF map.
     if (subTag === HeartbeatTag.unanswered) this.#actions.push({ type: 'doubt' });
-    if (subTag === HeartbeatTag.alive && !this.#isHeard) {
-      this.#leaveAtMs = nowMs + LAST_CHANCE_MS;
+    if (subTag === HeartbeatTag.alive && !this.#isReceivingHeartbeats) {
+      this.#leaveAtMs = nowMs + ALIVE_GRACE_MS;
     }
     if (subTag === HeartbeatTag.echo) this.#sendControl(HeartbeatTag.echoed);
     if (subTag === HeartbeatTag.echoed) {
-      this.#answers.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
+      this.#replyMonitor.roundTripMs = Math.min(nowMs - this.#echoSentMs, MAX_ROUND_TRIP_MS);
     }
     if (subTag !== HeartbeatTag.heard) return;
-    // A legacy peer does not say which heartbeat arrived, so assume the smallest one sent.
+    // // A legacy peer does not say which heartbeat arrived, so assume that it was the smallest
+    // heartbeat sent.
     const reportedBytes =
       data.length >= 2 ? ((data[0] as number) << 8) | (data[1] as number) : null;
     const bytes = Math.min(reportedBytes ?? this.#shortestSent, this.#fullBytes);
@@ -257,15 +263,18 @@ export class PathLifecycle {
     let next = timeoutAt(this.#heartbeatAtMs, 'kernel-heartbeat');
     next = earliestTimeout(next, timeoutAt(this.#retryFullAtMs, 'kernel-path-retry'));
     next = earliestTimeout(next, timeoutAt(this.#leaveAtMs, 'kernel-path-left'));
-    next = earliestTimeout(next, timeoutAt(this.#askAtMs, 'kernel-heartbeat-overdue'));
-    next = earliestTimeout(next, timeoutAt(this.#answers.deadlineMs, 'kernel-frames-unanswered'));
+    next = earliestTimeout(next, timeoutAt(this.#heartbeatRequestAtMs, 'kernel-heartbeat-overdue'));
+    next = earliestTimeout(
+      next,
+      timeoutAt(this.#replyMonitor.deadlineMs, 'kernel-frames-unanswered'),
+    );
     return earliestTimeout(next, timeoutAt(this.#silentAtMs, 'kernel-path-silence'));
   }
 
   /** Runs the expired timers. Pass all received heartbeats to `handleHeartbeat` first. */
   handleTimeout(nowMs: number): void {
     if (this.#state === 'prepared') return;
-    if (this.#answers.handleTimeout(nowMs)) {
+    if (this.#replyMonitor.handleTimeout(nowMs)) {
       this.#actions.push({ type: 'doubt' });
       // The MTU of the return path may have dropped, which only the peer can test.
       this.#sendControl(HeartbeatTag.unanswered);
@@ -275,8 +284,8 @@ export class PathLifecycle {
       this.#reportSilence();
       if (!this.#isV3Peer) this.#leaveSilent(nowMs);
     }
-    if (nowMs >= (this.#askAtMs ?? Infinity)) {
-      this.#askAtMs = nowMs + OVERDUE_RETRY_MS;
+    if (nowMs >= (this.#heartbeatRequestAtMs ?? Infinity)) {
+      this.#heartbeatRequestAtMs = nowMs + OVERDUE_RETRY_MS;
       this.#sendControl(HeartbeatTag.overdue);
     }
     if (this.#leaveAtMs !== null && nowMs >= this.#leaveAtMs) this.#leaveSilent(nowMs);
@@ -292,18 +301,19 @@ export class PathLifecycle {
   }
 
   #leaveIfDead(nowMs: number): boolean {
-    const { isDead } = this.#answers;
+    const { isDead } = this.#replyMonitor;
     if (isDead) this.giveUp('no reply from the peer', nowMs);
     return isDead;
   }
 
   /**
-   * Handles liveness probes and replies. No reply is sent while data frames are being sent, since
-   * those prove liveness. Returns true if the heartbeat was a short one.
+   * Handles a liveness probe or reply, and returns true. Returns false for a full-size heartbeat.
+   * Probes get no reply while this host is sending data frames, because those frames already prove
+   * liveness.
    */
   #handleShort(frameBytes: number, nowMs: number): boolean {
     if (frameBytes === SHORT_HEARTBEAT.question) this.#expectHeartbeat(nowMs);
-    if (frameBytes === SHORT_HEARTBEAT.answer) this.#answers.handleAnswer();
+    if (frameBytes === SHORT_HEARTBEAT.answer) this.#replyMonitor.handleAnswer();
     else if (this.#state === 'in-use' && !this.#isSending) {
       this.#sendShort(SHORT_HEARTBEAT.answer, COPIES);
     }
@@ -319,14 +329,14 @@ export class PathLifecycle {
   }
 
   #reportSilence(): void {
-    this.#forgetHeard();
+    this.#resetReceiveState();
     this.#sendControl(HeartbeatTag.silent);
   }
 
-  #forgetHeard(): void {
-    this.#isHeard = false;
+  #resetReceiveState(): void {
+    this.#isReceivingHeartbeats = false;
     this.#lastReceivedBytes = 0;
-    this.#askAtMs = null;
+    this.#heartbeatRequestAtMs = null;
     this.#silentAtMs = null;
   }
 
@@ -342,7 +352,8 @@ export class PathLifecycle {
   #sendHeartbeat(nowMs: number): void {
     const sizes = [this.#fullBytes, ...SHORTER_FRAMES.filter((bytes) => bytes < this.#fullBytes)];
     const step = Math.floor(this.#sent / TRIES_PER_SIZE) % sizes.length;
-    // Use the acknowledged size, so that each heartbeat confirms that the path still carries it.
+    // // Once the peer has acknowledged a frame size, keep using it, so that each heartbeat
+    // verifies the path MTU.
     const frameBytes = this.#ackedBytes > 0 ? this.#ackedBytes : (sizes[step] as number);
     this.#shortestSent = Math.min(this.#shortestSent || frameBytes, frameBytes);
     this.#actions.push({ type: 'send-heartbeat', frameBytes });
@@ -359,7 +370,7 @@ export class PathLifecycle {
   }
 
   #tryUse(nowMs: number): void {
-    if (this.#state !== 'probing' || this.#ackedBytes === 0 || !this.#isHeard) return;
+    if (this.#state !== 'probing' || this.#ackedBytes === 0 || !this.#isReceivingHeartbeats) return;
     this.#state = 'in-use';
     this.#retryFullAtMs = this.#ackedBytes < this.#fullBytes ? nowMs + RETRY_FULL_MS : null;
     this.#echoSentMs = nowMs;
@@ -375,7 +386,7 @@ export class PathLifecycle {
   }
 
   #leave(reason: string): void {
-    this.#answers.handleAnswer();
+    this.#replyMonitor.handleAnswer();
     if (this.#state !== 'in-use') return;
     this.#state = 'probing';
     this.#actions.push({ type: 'leave', reason });

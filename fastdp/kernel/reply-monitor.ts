@@ -12,14 +12,14 @@
 export const COUNTER_POLL_MS = 200;
 export const MAX_ROUND_TRIP_MS = 3_000;
 /**
- * Time in addition to the RTT before an unanswered path becomes suspect. It is declared dead
- * DEAD_MS later.
+ * How long to wait for a reply, in addition to the RTT, before suspecting a path failure. The path
+ * is declared dead DEAD_MS later.
  */
 const DOUBT_MS = 300;
 const DEAD_MS = 600;
 /**
- * Minimum duration of traffic that counts as a stream. The end of a stream may indicate a path
- * failure.
+ * Minimum duration of traffic that counts as a continuous stream. If such a stream stops, the path
+ * may have failed.
  */
 const STREAM_MS = 2 * COUNTER_POLL_MS;
 
@@ -29,7 +29,9 @@ export class ReplyMonitor {
   #untilMs = 0;
   /** Whether frames have been sent since the last reply. */
   #awaitingReply = false;
-  /** Times of the first and last polls in the latest period during which frames were sent. */
+  /**
+   * Start and end times of the latest burst of outgoing traffic, as seen by polling the counters.
+   */
   #streamMs = { from: 0, to: Number.NEGATIVE_INFINITY };
 
   /** Whether the peer should be probed. */
@@ -74,7 +76,8 @@ export class ReplyMonitor {
   handleTimeout(nowMs: number): boolean {
     if (!this.isProbing || nowMs < this.#untilMs) return false;
     this.#state = this.#state === 'asking' ? 'doubted' : 'dead';
-    // Measure from now, so that a stall of this thread does not count against the peer.
+    // // Start the timeout from the current time, so that a local stall is not mistaken for a peer
+    // failure.
     this.#untilMs = nowMs + DEAD_MS;
     return this.#state === 'doubted';
   }

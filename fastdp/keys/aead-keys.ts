@@ -3,8 +3,8 @@
  * The session supplies new keys and signals when both ends have them (mesh/peer/rekeying.ts). See
  * packet/datagram-layout.ts for the datagram format.
  *
- *   sender     add(n + 1) ──▶ use() ──▶ seals with n + 1
- *   receiver   add(n + 1) ──▶ opens with n and n + 1
+ *   sender     add(key n + 1) ──▶ use() ──▶ encrypts with key n + 1
+ *   receiver   add(key n + 1) ──▶ decrypts with keys n and n + 1
  */
 import { wipe } from '../../core/bytes.js';
 import {
@@ -87,8 +87,8 @@ export class SendKeys {
   }
 
   /**
-   * Encrypts a batch of up to MAX_BATCH_DATAGRAMS datagrams in place. They are `stride` bytes apart and have
-   * the same length, except that the last may be shorter.
+   * Encrypts a batch of up to MAX_BATCH_DATAGRAMS datagrams in place. They are `stride` bytes apart
+   * and have the same length, except that the last may be shorter.
    */
   sealGroup(
     buffer: Uint8Array,
@@ -197,7 +197,8 @@ export class ReceiveKeys {
    * Decrypts in place the leading datagrams of a batch that have the same sender and epoch. The
    * caller must still pass each datagram and its result to `open` for the replay check.
    * @param stride Length of every datagram except the last.
-   * @param results Receives one result per datagram. Must hold at least MAX_BATCH_DATAGRAMS entries.
+   * @param results Receives one result per datagram. Must hold at least MAX_BATCH_DATAGRAMS
+   *   entries.
    */
   openGroup(
     buffer: Uint8Array,
@@ -212,9 +213,9 @@ export class ReceiveKeys {
     let count = 0;
     let lastBytes = stride;
     for (let at = offset; at < end && count < MAX_BATCH_DATAGRAMS; at += stride) {
-      const own = Math.min(stride, end - at);
-      if (own < MIN_BYTES || !hasSamePrefix(buffer, offset, at)) break;
-      lastBytes = own;
+      const datagramBytes = Math.min(stride, end - at);
+      if (datagramBytes < MIN_BYTES || !hasSamePrefix(buffer, offset, at)) break;
+      lastBytes = datagramBytes;
       count += 1;
     }
     if (count < 2) return;

@@ -34,7 +34,7 @@ export function getAeadFactory(ciphers: AeadCiphers, cipher: DataCipher): AeadFa
 /** One direction of a connection. */
 export interface KeyDirection {
   readonly cipher: DataCipher;
-  /** Lane number, or 0 for the primary data plane. */
+  /** Index of the data plane thread that uses the key, where 0 is the primary thread. */
   readonly lane: number;
   readonly connectionUid: bigint;
   readonly sender: PeerName;

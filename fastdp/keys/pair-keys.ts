@@ -10,7 +10,8 @@
  * responder switches after it decrypts the first frame with that key, so an unused key never
  * replaces a working one.
  *
- *   key ‖ salt = HKDF(pair's key, info = "weave-net pair CIPHER 1 " ‖ sender (6) ‖ receiver (6), 32 + 4)
+ *   key ‖ salt = HKDF(shared key,
+ *                     info = "weave-net pair CIPHER 1 " ‖ sender (6) ‖ receiver (6), 32 + 4)
  */
 import { wipe } from '../../core/bytes.js';
 import type { AeadCiphers, AeadOpener, AeadSealer } from '../../core/crypto/datagram-ciphers.js';
@@ -89,7 +90,8 @@ export class PairKeys {
       if (isReady || last === this.#sealing) this.#advance(last, nowMs);
       else this.#drop(last);
     }
-    // An existing key with the same epoch must predate a restart of the peer, so discard it.
+    // // An existing key with the same epoch number is left over from before the peer restarted, so
+    // discard it.
     for (const old of [this.#current, this.#previous]) if (old?.epoch === epoch) this.#drop(old);
     const label = `weave-net pair ${cipher} 1 `;
     const aead = getAeadFactory(this.#ciphers, cipher);

@@ -7,7 +7,8 @@ const BITS = 1 << 17;
 const WORDS = BITS / 32;
 const WORD_MASK = WORDS - 1;
 /**
- * Window size. It is one word smaller than the ring, because the ring is cleared a word at a time.
+ * Size of the replay window. It is 32 bits smaller than the bitmap, because the bitmap is cleared
+ * 32 bits at a time.
  */
 export const REPLAY_WINDOW_SIZE = BITS - 32;
 
@@ -32,8 +33,8 @@ export class ReplayWindow {
     this.#words ??= new Uint32Array(WORDS);
     const words = this.#words;
     if (number >= this.#next) {
-      // Clear the words that the window advances over. They still hold bits from the previous lap
-      // of the ring.
+      // // Clear the words that the window advances over, because the circular bitmap still holds
+      // old bits there.
       const top = this.#next === 0 ? -1 : (this.#next - 1) >>> 5;
       const last = number >>> 5;
       for (let i = Math.max(top + 1, last - WORD_MASK); i <= last; i++) words[i & WORD_MASK] = 0;

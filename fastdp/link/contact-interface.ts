@@ -14,7 +14,7 @@ import type { PeerTrafficCounters } from '../counters.js';
 export const ReachabilityFrame = {
   /** Announces that the sender is using this path. */
   heartbeat: 22,
-  /** A path probe, which requests a reply to its source address. */
+  /** A path probe. The receiver replies to the probe's source address. */
   question: 23,
   answer: 24,
 } as const;
@@ -56,7 +56,7 @@ export interface ReachabilityOptions {
    * failing.
    */
   readonly isOptional?: boolean;
-  /** Whether this end's choice wins if both ends select a path at the same time. */
+  /** Whether this end takes precedence if both ends select a UDP path at the same time. */
   readonly isLeader?: boolean;
   /** Returns the latest RTT measurement, or null if there is none yet. */
   readonly roundTripMs?: () => number | null;
@@ -81,13 +81,13 @@ export interface ReachabilityMonitor {
   /** Handles a control message with an untrusted payload. Unknown tags are ignored. */
   handleControl(subTag: number, data: Uint8Array, nowMs: number): void;
   /**
-   * Checks whether the neighbour has gone silent. Call this every WATCH_MS while any link carries
-   * frames.
+   * Checks whether the neighbour has gone silent. Call this every SILENCE_CHECK_MS while any link
+   * carries frames.
    */
   watch(nowMs: number): void;
   /**
-   * Probes the link because traffic on a parallel path, such as the kernel fast path, is going
-   * unanswered.
+   * Probes the link immediately. Called when another path to the peer, such as the kernel fast
+   * path, gets no replies.
    */
   doubt?(nowMs: number): void;
   nextTimeout(): Timeout | null;
@@ -101,15 +101,15 @@ export const SILENCE_CHECK_MS = 250;
 /** Returns a user-facing message that says in which direction UDP datagrams are being lost. */
 export function describeUdpFailure(
   { ip }: SocketAddress,
-  way: UnderlayPath | null,
-  hearsPeer: boolean,
-  peerHears: boolean,
+  path: UnderlayPath | null,
+  isInboundWorking: boolean,
+  isOutboundWorking: boolean,
 ): string {
-  const remote = way?.remote;
-  if (hearsPeer) {
+  const remote = path?.remote;
+  if (isInboundWorking) {
     return `UDP datagrams from this host are not reaching ${ip}; check that UDP port ${remote?.port} is open on that host`;
   }
-  if (peerHears || remote === undefined) {
+  if (isOutboundWorking || remote === undefined) {
     return `no UDP datagrams received from ${ip}; check that the router's UDP port is open on this host`;
   }
   return `no UDP datagrams received from ${formatEndpoint(remote)}; check that the router's UDP port is open on both hosts`;
@@ -126,6 +126,6 @@ export const ControlTag = {
   seen: 4,
   /** Reports that no datagrams are arriving, and asks the peer to send probes. v3 only. */
   wanted: 5,
-  /** Reports the state of a lane's link at the sender: 1 if it is up, or 0 if it is down. */
+  /** Reports whether the sender's link on this data plane thread is up (1) or down (0). */
   laneState: 6,
 } as const;

@@ -36,13 +36,13 @@ export const LINK_DOWN_REPORT_MS = 10_000;
 /** Interval between fragmentation probes while frames are flowing. */
 const FRAGMENTATION_TEST_INTERVAL_MS = 5 * 60_000;
 /**
- * Burst limit for acknowledging MTU probes. A v3 sweep sends 24 probes at a time, and Weave Net 2
- * sends 8.
+ * Burst limit for acknowledging MTU probes. A v3 peer sends up to 24 probes at a time, and Weave
+ * Net 2 sends 8.
  */
 const PROBE_ACK_BURST = 64;
 const PROBE_ACK_REFILL_MS = 10;
 /**
- * Number of bytes by which a fragmentation probe exceeds the MTU, which splits it into two
+ * Number of bytes by which a fragmentation probe exceeds the MTU, so that it is split into two
  * fragments.
  */
 const FRAGMENTED_BYTES = 100;
@@ -53,7 +53,10 @@ export type LinkAction =
   | ReachabilityAction
   /** Sends a probe frame filled with zeros. */
   | { readonly type: 'send-test'; readonly frameBytes: number; readonly df: boolean }
-  /** Sends a fragmentation probe to a v3 peer, with a marker and without the DF bit. */
+  /**
+   * Sends a fragmentation probe to a v3 peer. The probe carries FRAGMENTATION_PROBE_MARKER and is
+   * sent without the DF bit.
+   */
   | { readonly type: 'test-fragments'; readonly frameBytes: number }
   | { readonly type: 'established' }
   /** Reports that the path is down in at least one direction. The link keeps probing. */
@@ -80,11 +83,11 @@ export class LinkLifecycle {
   readonly #options: LinkLifecycleOptions;
   readonly #uidHigh: number;
   readonly #uidLow: number;
-  readonly #contact: ReachabilityMonitor;
+  readonly #reachability: ReachabilityMonitor;
   readonly #pmtu: PathMtu;
   #family: Family;
   #state: LinkState = 'prepared';
-  #doubtAtMs: number | null = null;
+  #reportDownAtMs: number | null = null;
   /** The last reported reason for the link being down. */
   #downReason = '';
   #stackFragmentationTrusted = false;
@@ -99,11 +102,11 @@ export class LinkLifecycle {
   readonly #actions: LinkAction[] = [];
 
   constructor(options: LinkLifecycleOptions) {
-    const { connectionUid, cipher, remote, isV3Peer: isOurs } = options;
+    const { connectionUid, cipher, remote, isV3Peer } = options;
     this.#options = options;
     this.#uidHigh = Number(connectionUid >> 32n);
     this.#uidLow = Number(connectionUid & 0xffff_ffffn);
-    this.#contact = isOurs ? new PathFailover(options) : new LegacyHeartbeats(options);
+    this.#reachability = isV3Peer ? new PathFailover(options) : new LegacyHeartbeats(options);
     const { family } = remote;
     this.#family = family;
     this.#pmtu = new PathMtu({ family, overheadBytes: tunnelOverheadBytes(cipher, family) });
@@ -117,7 +120,7 @@ export class LinkLifecycle {
    * The current UDP path, or null while the neighbour's port is unknown and nothing can be sent.
    */
   get way(): UnderlayPath | null {
-    return this.#contact.way;
+    return this.#reachability.way;
   }
 
   get mtu(): number {
@@ -160,13 +163,13 @@ export class LinkLifecycle {
   confirm(nowMs: number): void {
     if (this.#state !== 'prepared') return;
     this.#state = 'probing';
-    this.#doubtAtMs = nowMs + LINK_DOWN_REPORT_MS;
+    this.#reportDownAtMs = nowMs + LINK_DOWN_REPORT_MS;
     this.#startDeadline(nowMs);
     this.#probeAckLimit = new TokenBucket(
       { capacity: PROBE_ACK_BURST, refillMs: PROBE_ACK_REFILL_MS },
       nowMs,
     );
-    this.#contact.start(nowMs);
+    this.#reachability.start(nowMs);
     this.#collect(nowMs);
   }
 
@@ -187,7 +190,7 @@ export class LinkLifecycle {
     if (!isKnown || (isPinned === true && !from.hasSameIp(remote))) return false;
     if (!this.#isLive()) return true;
     if (this.#failAtMs !== null) this.#failAtMs = nowMs + HEARTBEAT_TIMEOUT_MS;
-    this.#contact.handleFrame(frameBytes, from, nowMs);
+    this.#reachability.handleFrame(frameBytes, from, nowMs);
     this.#collect(nowMs);
     return true;
   }
@@ -195,7 +198,7 @@ export class LinkLifecycle {
   /** Handles a datagram that came from a different port than the current path uses. */
   handleOtherPort(from: SocketAddress, nowMs: number): void {
     if (this.#state !== 'established') return;
-    this.#contact.handleOtherPort(from, nowMs);
+    this.#reachability.handleOtherPort(from, nowMs);
     this.#collect(nowMs);
   }
 
@@ -231,7 +234,7 @@ export class LinkLifecycle {
       const mtu = ((data[0] as number) << 8) | (data[1] as number);
       if (mtu !== 0) this.#pmtu.handleVerified(mtu, nowMs);
     }
-    this.#contact.handleControl(subTag, data, nowMs);
+    this.#reachability.handleControl(subTag, data, nowMs);
     this.#collect(nowMs);
   }
 
@@ -245,7 +248,7 @@ export class LinkLifecycle {
   /** Rechecks reachability and the path MTU after a suspected path failure. */
   handleDoubt(nowMs: number): void {
     if (this.#state !== 'established') return;
-    this.#contact.doubt?.(nowMs);
+    this.#reachability.doubt?.(nowMs);
     this.#pmtu.handleDoubt(nowMs);
     this.#collect(nowMs);
   }
@@ -256,20 +259,20 @@ export class LinkLifecycle {
   }
 
   /**
-   * Checks whether the neighbour has gone silent. Call this every WATCH_MS while any link carries
-   * frames.
+   * Checks whether the neighbour has gone silent. Call this every SILENCE_CHECK_MS while any link
+   * carries frames.
    */
   watch(nowMs: number): void {
     if (this.#state !== 'established') return;
-    this.#contact.watch(nowMs);
+    this.#reachability.watch(nowMs);
     this.#collect(nowMs);
   }
 
   nextTimeout(): Timeout | null {
     if (!this.#isLive()) return null;
-    let next = earliestTimeout(this.#pmtu.nextTimeout(), this.#contact.nextTimeout());
+    let next = earliestTimeout(this.#pmtu.nextTimeout(), this.#reachability.nextTimeout());
     next = earliestTimeout(next, timeoutAt(this.#fragmentationTestAtMs, 'fragmentation-test'));
-    next = earliestTimeout(next, timeoutAt(this.#doubtAtMs, 'path-in-doubt'));
+    next = earliestTimeout(next, timeoutAt(this.#reportDownAtMs, 'path-in-doubt'));
     return earliestTimeout(next, timeoutAt(this.#failAtMs, 'heartbeat-timeout'));
   }
 
@@ -277,12 +280,12 @@ export class LinkLifecycle {
     if (!this.#isLive()) return;
     if (this.#failAtMs !== null && nowMs >= this.#failAtMs) {
       this.#state = 'failed';
-      const reason = `${this.#contact.fault} (tried for ${HEARTBEAT_TIMEOUT_MS / 1000} s)`;
+      const reason = `${this.#reachability.fault} (tried for ${HEARTBEAT_TIMEOUT_MS / 1000} s)`;
       this.#actions.push({ type: 'failed', code: 'heartbeat-timeout', reason });
       return;
     }
-    this.#contact.handleTimeout(nowMs);
-    if (this.#doubtAtMs !== null && nowMs >= this.#doubtAtMs) this.#reportDown(nowMs);
+    this.#reachability.handleTimeout(nowMs);
+    if (this.#reportDownAtMs !== null && nowMs >= this.#reportDownAtMs) this.#reportDown(nowMs);
     if (this.#fragmentationTestAtMs !== null && nowMs >= this.#fragmentationTestAtMs) {
       this.#testFragmentation(nowMs);
     }
@@ -300,7 +303,7 @@ export class LinkLifecycle {
 
   #establish(nowMs: number): void {
     this.#state = 'established';
-    this.#doubtAtMs = null;
+    this.#reportDownAtMs = null;
     // v3 peers send no periodic heartbeats, so the heartbeat timeout stays armed only for legacy
     // peers.
     if (this.#options.isV3Peer) this.#failAtMs = null;
@@ -313,7 +316,7 @@ export class LinkLifecycle {
   }
 
   /** Returns to probing after the path has failed in at least one direction. */
-  #hold(nowMs: number): void {
+  #returnToProbing(nowMs: number): void {
     this.#state = 'probing';
     this.#startDeadline(nowMs);
     this.#reportDown(nowMs);
@@ -324,16 +327,16 @@ export class LinkLifecycle {
   }
 
   #reportDown(nowMs: number): void {
-    this.#doubtAtMs = nowMs + LINK_DOWN_REPORT_MS;
-    const reason = this.#contact.fault;
+    this.#reportDownAtMs = nowMs + LINK_DOWN_REPORT_MS;
+    const reason = this.#reachability.fault;
     if (reason === this.#downReason) return;
     this.#downReason = reason;
     this.#actions.push({ type: 'held', reason });
   }
 
   /**
-   * Repeats the fragmentation probe, unless the last one succeeded and the link has been idle
-   * since.
+   * Repeats the fragmentation probe, unless the previous probe succeeded and no frames have been
+   * sent since then.
    */
   #testFragmentation(nowMs: number): void {
     const { framesSent } = this.#options.traffic;
@@ -350,10 +353,10 @@ export class LinkLifecycle {
     this.#framesSent = this.#options.traffic.framesSent;
     this.#stackFragmentationTrusted = false;
     this.#fragmentationTestAtMs = nowMs + FRAGMENTATION_TEST_INTERVAL_MS;
-    const { isV3Peer: isOurs } = this.#options;
+    const { isV3Peer } = this.#options;
     const frameBytes = Math.min(this.mtu + FRAGMENTED_BYTES, FRAGMENTATION_TEST_FRAME_BYTES);
     this.#actions.push(
-      isOurs
+      isV3Peer
         ? { type: 'test-fragments', frameBytes }
         : { type: 'send-test', frameBytes: FRAGMENTATION_TEST_FRAME_BYTES, df: false },
     );
@@ -368,43 +371,43 @@ export class LinkLifecycle {
    * link state.
    */
   #collect(nowMs: number): void {
-    const contact = this.#contact;
-    for (let next = contact.pollAction(); next !== null; next = contact.pollAction()) {
+    const reachability = this.#reachability;
+    for (let next = reachability.pollAction(); next !== null; next = reachability.pollAction()) {
       this.#actions.push(next);
     }
     const { cipher } = this.#options;
-    const family = contact.way?.remote.family ?? this.#family;
+    const family = reachability.way?.remote.family ?? this.#family;
     if (family !== this.#family) {
       this.#family = family;
       this.#pmtu.setFamily(family, tunnelOverheadBytes(cipher, family), nowMs);
     }
-    if (contact.works !== (this.#state === 'established')) {
-      if (contact.works) this.#establish(nowMs);
-      else this.#hold(nowMs);
+    if (reachability.works !== (this.#state === 'established')) {
+      if (reachability.works) this.#establish(nowMs);
+      else this.#returnToProbing(nowMs);
     }
     for (let bytes = this.#pmtu.pollTest(); bytes !== 0; bytes = this.#pmtu.pollTest()) {
       this.#actions.push({ type: 'send-test', frameBytes: bytes, df: true });
     }
     const mtu = this.#pmtu.pollChange();
     if (mtu === 0) return;
-    // Retest fragmentation, because the kernel may still be fragmenting to the old MTU, which the
-    // path now drops.
+    // // Test fragmentation again, because the kernel may still be using the old MTU and producing
+    // fragments that are now too large.
     const isNew = this.#options.isV3Peer || mtu < this.#reportedMtu;
     if (isNew) this.#sendFragmentationTest(nowMs);
     this.#reportedMtu = mtu;
-    // Report a direct link as established only once its MTU is known. Until then, frames keep using
-    // the existing route.
+    // // Report a link without its own TCP connection as established only once its MTU is known.
+    // Until then, frames keep using the existing route.
     if (this.#options.isDirect === true) this.#actions.push({ type: 'established' });
     this.#actions.push({
       type: 'attributes',
-      attributes: attributesOf(cipher, mtu),
+      attributes: buildStatusAttributes(cipher, mtu),
       pathMtu: mtu + tunnelOverheadBytes(cipher, family),
     });
   }
 }
 
 /** Returns the link's status attributes, using the same names and values as Weave Net 2. */
-function attributesOf(cipher: DataCipher, mtu: number): OverlayAttributes {
+function buildStatusAttributes(cipher: DataCipher, mtu: number): OverlayAttributes {
   if (cipher === 'none') return { mtu };
   return cipher === 'nacl' ? { encrypted: true, mtu } : { cipher, encrypted: true, mtu };
 }

@@ -26,7 +26,7 @@ export const NONCE_SEQUENCE_OFFSET = 16;
 
 export interface LinkDeps extends AeadCiphers {
   readonly traffic: PeerTrafficCounters;
-  /** Lane number. The default, 0, is the primary data plane. */
+  /** Index of the data plane thread. The default, 0, is the primary thread. */
   readonly lane?: number;
   /**
    * Additional candidate addresses for the peer, limited to the address families that this host
@@ -94,12 +94,16 @@ export class Link {
     this.receiveNonce[0] = outbound ? 0 : 0x80;
     const isLegacyCipher = cipher === 'none' || cipher === 'nacl';
     const { lane = 0 } = deps;
-    // With NaCl, all lanes would share the session key and reuse nonces. Without encryption, lane
-    // ports would be unprotected, because the firewall does not filter them.
+    // // Additional data plane threads (lanes) need an AEAD cipher. With NaCl, they would share the
+    // session key and reuse nonces. Without encryption, their UDP ports would be unprotected,
+    // because the firewall does not filter those ports.
     if (lane > 0 && isLegacyCipher)
-      throw new WeaveError('no-lane', 'lanes require AEGIS-256 or AES-256-GCM encryption');
-    // Only v3 peers support partial checksums. Legacy peers advertise no ciphers, so an AEAD cipher
-    // implies support.
+      throw new WeaveError(
+        'no-lane',
+        'additional data plane threads require AEGIS-256 or AES-256-GCM encryption',
+      );
+    // // Only v3 peers support partial checksums. Legacy peers never negotiate an AEAD cipher, so
+    // such a cipher implies a v3 peer.
     this.partialChecksums = !isLegacyCipher || peering.partialChecksums === true;
     this.path = new LinkLifecycle({
       connectionUid: peering.connectionUid,

@@ -35,19 +35,20 @@ const ROUND_MS = 500;
 const MAX_ROUND_MS = 5_000;
 const MAX_OPTIONAL_ROUND_MS = 30_000;
 const ROUNDS_BEFORE_BACKOFF = 60;
-/** Number of initial rounds that probe only the address of the TCP connection. */
+/** Number of initial probe rounds that try only the remote address of the TCP connection. */
 const PRIMARY_ONLY_ROUNDS = 3;
 /**
- * Number of probes per retry once the first has gone unanswered. With about 30 in total, a path
- * with 50% loss stays up.
+ * Number of probes sent per retry after the first probe gets no reply. About 30 probes are sent in
+ * total, so a path with 50% loss stays up.
  */
 const PROBES_PER_RETRY = 3;
 const REPEAT_MS = 50;
 /** Minimum probe timeout on an active link. The timeout is twice the RTT if that is longer. */
 const SILENT_MS = 750;
 /**
- * Number of consecutive checks with outgoing frames that counts as a stream, whose end triggers a
- * probe. Optional links probe after any frame, so that their flows fail over before TCP backs off.
+ * Number of consecutive checks with outgoing frames after which the traffic counts as a stream. The
+ * peer is probed when a stream stops. Optional links treat any frame as a stream, so that their
+ * flows fail over before TCP backs off.
  */
 const STREAM_CHECKS = 3;
 const MAX_TIMEOUT_MS = 5_000;
@@ -56,7 +57,7 @@ const IDLE_TIMEOUT_MS = 10_000;
 const IDLE_REPEAT_MS = 1_000;
 /**
  * Keepalive interval, chosen because most NATs expire an idle UDP mapping after 30 seconds. The
- * leader sends a probe if either direction was idle for a whole interval.
+ * peer that opened the connection sends a probe if either direction was idle for a whole interval.
  */
 const KEEPALIVE_MS = 25_000;
 const FOLLOWER_KEEPALIVE_MS = 40_000;
@@ -66,7 +67,10 @@ const FOLLOWER_KEEPALIVE_MS = 40_000;
  */
 const FLAP_WINDOW_MS = 60_000;
 const MAX_SUCCESSES_NEEDED = 32;
-/** How long the leader keeps its newly selected path if the peer selects a different one. */
+/**
+ * How long the peer that opened the connection keeps its newly selected path if the other peer
+ * selects a different path.
+ */
 const KEEP_MS = 3_000;
 /** Minimum interval between probes to a new source port of the peer. */
 const PORT_MS = 1_000;
@@ -77,7 +81,7 @@ export class PathFailover implements ReachabilityMonitor {
   readonly #candidates: readonly SocketAddress[];
   #path: UnderlayPath | null = null;
   #works = false;
-  /** When the next probe is due, or null before `start`. */
+  /** The time at which the next probe is due, or null before `start`. */
   #probeAtMs: number | null = null;
   /** Number of probe rounds in the current path search. */
   #rounds = 0;
@@ -88,14 +92,15 @@ export class PathFailover implements ReachabilityMonitor {
   #successesNeeded = 1;
   #hasRoundReply = false;
   /**
-   * Whether the neighbour has reported silence, so the next probe reply must trigger a heartbeat.
+   * Whether the neighbour has reported that it receives no datagrams. If so, the next probe reply
+   * must trigger a heartbeat.
    */
-  #isWanted = false;
-  #wantedMs = Number.NEGATIVE_INFINITY;
+  #isHeartbeatRequested = false;
+  #heartbeatRequestedMs = Number.NEGATIVE_INFINITY;
   #worksSinceMs = Number.NEGATIVE_INFINITY;
   /**
-   * When the first unanswered probe was sent on an active link, or null if the neighbour is
-   * responding.
+   * The time at which the first unanswered probe was sent on an active link, or null if the
+   * neighbour is responding.
    */
   #silentSinceMs: number | null = null;
   /** Number of probe rounds sent since `#silentSinceMs`. */
@@ -106,15 +111,18 @@ export class PathFailover implements ReachabilityMonitor {
    */
   #isFirstProbePending = false;
   /**
-   * When the first unanswered keepalive was sent on an idle link, or null if the neighbour is
-   * responding.
+   * The time at which the first unanswered keepalive was sent on an idle link, or null if the
+   * neighbour is responding.
    */
   #idleSinceMs: number | null = null;
   #framesSent = 0;
   #framesReceived = 0;
-  /** Number of consecutive checks at which frames had been sent. */
+  /** Number of consecutive `watch` calls that found new outgoing frames. */
   #busyChecks = 0;
-  /** Whether silence at the next check should trigger a probe, even if no more frames are sent. */
+  /**
+   * Whether to probe the neighbour if nothing has arrived by the next check, even if no more frames
+   * are sent.
+   */
   #expectsMore = false;
   #received = 0;
   #sent = 0;
@@ -180,7 +188,7 @@ export class PathFailover implements ReachabilityMonitor {
   /** Probes a new source port of the neighbour, in case its NAT mapping has changed. */
   handleOtherPort(from: SocketAddress, nowMs: number): void {
     if (!this.#works || nowMs < this.#portProbeAtMs) return;
-    // Some NATs permanently use several ports, so probe the same port less often.
+    // // Some NATs always use several ports, so wait longer before probing the same port again.
     this.#portProbeAtMs = nowMs + (from.port === this.#otherPort ? SAME_PORT_MS : PORT_MS);
     this.#otherPort = from.port;
     this.#send(ReachabilityFrame.question, from);
@@ -190,14 +198,14 @@ export class PathFailover implements ReachabilityMonitor {
     if (
       subTag === ControlTag.wanted &&
       this.#path !== null &&
-      nowMs >= this.#wantedMs + REPEAT_MS
+      nowMs >= this.#heartbeatRequestedMs + REPEAT_MS
     ) {
-      this.#wantedMs = nowMs;
-      this.#isWanted = true;
+      this.#heartbeatRequestedMs = nowMs;
+      this.#isHeartbeatRequested = true;
       for (let i = 0; i < PROBES_PER_RETRY; i++)
         this.#send(ReachabilityFrame.question, this.#path.remote);
-      // The neighbour will receive these probes, so only this end can detect a failure in the
-      // return direction.
+      // // These probes will satisfy the neighbour even if its replies are lost, so check the
+      // return direction from this end.
       this.doubt(nowMs);
     }
     if (subTag !== ControlTag.seen || (data.length !== 6 && data.length !== 18)) return;
@@ -216,16 +224,16 @@ export class PathFailover implements ReachabilityMonitor {
     this.#busyChecks = isSending ? this.#busyChecks + 1 : 0;
     const isStream = this.#busyChecks >= STREAM_CHECKS || this.#options.isOptional === true;
     const expectedMore = this.#expectsMore;
-    // Expect more traffic after a stream, since one end may only be replying and both should notice
-    // a stall. Also expect it after unanswered frames, since the neighbour's own probes do not
-    // prove that our frames arrive.
+    // // Expect incoming traffic in two cases. After a stream, both ends must notice a stall, even
+    // if one end was only replying. After unanswered frames, the neighbour's probes do not prove
+    // that those frames arrived.
     this.#expectsMore = isSending && (isStream || !isReceiving);
-    if (!this.#works || this.#hears(nowMs) || this.#silentSinceMs !== null) return;
+    if (!this.#works || this.#checkReceived(nowMs) || this.#silentSinceMs !== null) return;
     if (isSending || expectedMore) this.#probeSilentPeer(nowMs);
   }
 
   doubt(nowMs: number): void {
-    this.#hears(nowMs);
+    this.#checkReceived(nowMs);
     if (this.#works && this.#silentSinceMs === null) this.#probeSilentPeer(nowMs);
   }
 
@@ -236,11 +244,11 @@ export class PathFailover implements ReachabilityMonitor {
   handleTimeout(nowMs: number): void {
     if (this.#probeAtMs === null || nowMs < this.#probeAtMs) return;
     const { datagramsSent } = this.#options.traffic;
-    const isMute = datagramsSent === this.#sent;
+    const isSendIdle = datagramsSent === this.#sent;
     this.#sent = datagramsSent;
     if (!this.#works) this.#probeCandidates(nowMs);
-    else if (!this.#hears(nowMs)) this.#retryProbe(nowMs);
-    else if (isMute) {
+    else if (!this.#checkReceived(nowMs)) this.#retryProbe(nowMs);
+    else if (isSendIdle) {
       this.#send(ReachabilityFrame.question, (this.#path as UnderlayPath).remote);
       this.#probeAtMs = nowMs + this.#keepaliveMs;
     }
@@ -255,19 +263,19 @@ export class PathFailover implements ReachabilityMonitor {
   }
 
   /** Returns true and resets the silence timers if any datagram has arrived since the last call. */
-  #hears(nowMs: number): boolean {
+  #checkReceived(nowMs: number): boolean {
     const { datagramsReceived } = this.#options.traffic;
     if (datagramsReceived === this.#received) return false;
     this.#received = datagramsReceived;
     // Incoming traffic does not prove that our datagrams arrive, so report the unanswered probe.
     if (this.#isFirstProbePending) this.#reportSilence();
-    // Unless a probe was just sent, the NAT mapping may already be old, so the leader checks again
-    // sooner.
-    const isAsked = this.#silentSinceMs !== null || this.#idleSinceMs !== null;
-    const isSure = isAsked || this.#options.isLeader !== true;
+    // // Unless a probe was just sent, the NAT mapping may be close to expiry. The peer that opened
+    // the connection therefore sends the next keepalive sooner.
+    const wasProbed = this.#silentSinceMs !== null || this.#idleSinceMs !== null;
+    const usesFullInterval = wasProbed || this.#options.isLeader !== true;
     this.#silentSinceMs = null;
     this.#idleSinceMs = null;
-    this.#probeAtMs = nowMs + (isSure ? this.#keepaliveMs : this.#keepaliveMs / 2);
+    this.#probeAtMs = nowMs + (usesFullInterval ? this.#keepaliveMs : this.#keepaliveMs / 2);
     return true;
   }
 
@@ -326,9 +334,9 @@ export class PathFailover implements ReachabilityMonitor {
   #probeCandidates(nowMs: number): void {
     if (!this.#hasRoundReply) this.#successes = 0;
     this.#hasRoundReply = false;
-    const isAlone = this.#options.isDirect !== true && this.#rounds < PRIMARY_ONLY_ROUNDS;
+    const isPrimaryOnly = this.#options.isDirect !== true && this.#rounds < PRIMARY_ONLY_ROUNDS;
     const remotes = new Set(this.#path === null ? [] : [this.#path.remote]);
-    if (!isAlone) for (const candidate of this.#candidates) remotes.add(candidate);
+    if (!isPrimaryOnly) for (const candidate of this.#candidates) remotes.add(candidate);
     for (const remote of remotes) this.#send(ReachabilityFrame.question, remote);
     const restMs = this.#options.isOptional === true ? MAX_OPTIONAL_ROUND_MS : MAX_ROUND_MS;
     const roundMs = this.#rounds < ROUNDS_BEFORE_BACKOFF ? ROUND_MS : restMs;
@@ -342,7 +350,7 @@ export class PathFailover implements ReachabilityMonitor {
       const isPort = from.port === this.#otherPort && this.#path?.remote.hasSameIp(from) === true;
       const hasMoved = isPort && this.#path?.remote.port !== from.port;
       if (hasMoved) this.#reportAddress(from);
-      if (hasMoved || this.#isWanted) this.#choose(from, nowMs);
+      if (hasMoved || this.#isHeartbeatRequested) this.#choose(from, nowMs);
       return;
     }
     if (this.#hasRoundReply) return;
@@ -352,7 +360,7 @@ export class PathFailover implements ReachabilityMonitor {
   }
 
   #choose(from: SocketAddress, nowMs: number): void {
-    this.#isWanted = false;
+    this.#isHeartbeatRequested = false;
     this.#use(from, nowMs);
     this.#keepUntilMs = nowMs + KEEP_MS;
     // The probe for this port succeeded, so allow a new probe soon in case the port changes again.
@@ -374,7 +382,11 @@ export class PathFailover implements ReachabilityMonitor {
     // path is selected.
     if (this.#reportedAddress !== null && !this.#works) return;
     this.#reportedAddress = from;
-    this.#actions.push({ type: 'control', subTag: ControlTag.seen, data: seenData(from) });
+    this.#actions.push({
+      type: 'control',
+      subTag: ControlTag.seen,
+      data: encodeObservedAddress(from),
+    });
   }
 
   #send(frameBytes: ReachabilityFrame, remote: SocketAddress): void {
@@ -388,5 +400,5 @@ export class PathFailover implements ReachabilityMonitor {
   }
 }
 
-const seenData = ({ ip, port }: Endpoint): Uint8Array =>
+const encodeObservedAddress = ({ ip, port }: Endpoint): Uint8Array =>
   Uint8Array.of(...ipBytes(ip), port >>> 8, port & 0xff);

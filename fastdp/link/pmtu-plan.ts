@@ -7,21 +7,24 @@ export const UNKNOWN_MTU = 65535;
 /** The minimum IPv4 MTU (RFC 791), which is the lower bound of the search. */
 export const MIN_IPV4_MTU = 68;
 /**
- * The minimum IPv6 MTU (RFC 8200). Over IPv6, the lower bound of the search is this minus the
- * tunnel overhead.
+ * The minimum IPv6 MTU (RFC 8200). Over IPv6, the MTU search stops at this value minus the tunnel
+ * overhead.
  */
 export const MIN_IPV6_UNDERLAY_MTU = 1280;
 export const PROBE_MTU = FIRST_PROBE_FRAME_BYTES - ETHERNET_HEADER_BYTES;
 /** Base probe timeouts. Twice the measured acknowledgement delay is added to each timeout. */
 export const PROBE_WAIT_MS = 400;
 export const VERIFY_WAITS_MS = [200, 300];
-/** Timeouts for successive rounds of a sweep in which no probe has been acknowledged. */
+/** Timeouts for successive rounds of an MTU search while no probe has been acknowledged. */
 export const SWEEP_WAITS_MS = [250, 400, 650];
-/** How long to wait for reordered acknowledgements after the best size so far is acknowledged. */
+/**
+ * How long to wait for reordered acknowledgements after the largest MTU probe so far is
+ * acknowledged.
+ */
 export const SWEEP_SETTLE_MS = 100;
 /**
  * Number of larger probes that must be lost, over at least two rounds, before a smaller MTU is
- * accepted. With one-third packet loss, this happens by chance about once a day.
+ * accepted. With 33% random packet loss, a false result occurs about once a day.
  */
 export const LOST_PROBE_THRESHOLD = 10;
 export const MAX_SWEEP_ROUNDS = 12;
@@ -30,10 +33,11 @@ export const RAISE_INTERVAL_MS = 5 * 60_000;
 /** Delay between an MTU decrease and the first attempt to raise the MTU again. */
 export const FIRST_RAISE_DELAY_MS = 10_000;
 /**
- * Retry delay after a sweep with no acknowledgements, which means that the path is down or slow.
+ * Delay before retrying an MTU search in which no probe was acknowledged. The path is then either
+ * down or slow.
  */
 export const SILENT_RETRY_MS = 5_000;
-/** How long a late acknowledgement from a sweep can still raise the MTU. */
+/** How long after an MTU search a late acknowledgement can still raise the MTU. */
 export const LATE_ACK_WINDOW_MS = 10_000;
 /** Upper limit on the measured acknowledgement delay. */
 export const MAX_ACK_DELAY_MS = 2_000;
@@ -52,20 +56,23 @@ const UNDERLAY_MTUS = [
 const BETWEEN = 8;
 
 /**
- * Returns the common overlay MTUs strictly between `above` and `below`, in descending order (at
- * most 23).
+ * Returns the overlay MTUs that correspond to common underlay MTUs, in descending order. Only
+ * values strictly between the two bounds are included.
  */
-export function commonMtusBetween(above: number, below: number, overheadBytes: number): number[] {
+export function commonMtusBetween(
+  lowerBound: number,
+  upperBound: number,
+  overheadBytes: number,
+): number[] {
   const mtus = UNDERLAY_MTUS.map((underlay) => underlay - overheadBytes);
-  return mtus.filter((mtu) => mtu > above && mtu < below);
+  return mtus.filter((mtu) => mtu > lowerBound && mtu < upperBound);
 }
 
-/**
- * Returns up to eight evenly spaced sizes strictly between `above` and `below`, in descending
- * order.
- */
-export function sizesBetween(above: number, below: number): number[] {
-  const count = Math.min(BETWEEN, below - above - 1);
-  const step = (below - above) / (count + 1);
-  return Array.from({ length: Math.max(count, 0) }, (_, i) => Math.floor(below - (i + 1) * step));
+/** Returns up to eight evenly spaced MTUs strictly between the two bounds, in descending order. */
+export function sizesBetween(lowerBound: number, upperBound: number): number[] {
+  const count = Math.min(BETWEEN, upperBound - lowerBound - 1);
+  const step = (upperBound - lowerBound) / (count + 1);
+  return Array.from({ length: Math.max(count, 0) }, (_, i) =>
+    Math.floor(upperBound - (i + 1) * step),
+  );
 }

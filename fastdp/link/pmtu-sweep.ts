@@ -10,7 +10,7 @@ export class PmtuSweep {
    * Overlay MTUs being probed, in descending order. BOUNDED by the number of common sizes plus two.
    */
   #sizes: readonly number[] = [];
-  /** The sizes probed by the previous sweep. */
+  /** The probe sizes used in the previous MTU search. */
   #earlier: readonly number[] = [];
   #limit = 0;
   #best = 0;
@@ -26,7 +26,7 @@ export class PmtuSweep {
     return this.#best;
   }
 
-  /** Whether the largest size in the sweep has been acknowledged. */
+  /** Whether the largest probe size in this MTU search has been acknowledged. */
   get isComplete(): boolean {
     return this.#best !== 0 && this.#best === this.#sizes[0];
   }
@@ -38,7 +38,7 @@ export class PmtuSweep {
     return rounds >= 2 && lost >= LOST_PROBE_THRESHOLD;
   }
 
-  /** The smallest size that is assumed not to fit. */
+  /** The smallest probe size that is assumed to exceed the path MTU. */
   get bad(): number {
     return this.#sizes[this.#sizes.indexOf(this.#best) - 1] ?? this.#limit;
   }
@@ -58,8 +58,8 @@ export class PmtuSweep {
   }
 
   /**
-   * Returns the sizes to probe in the next round. The best size so far comes last, and confirms
-   * that the path is up.
+   * Returns the probe sizes for the next round. The largest acknowledged size is probed last, to
+   * confirm that the path is still up.
    */
   beginRound(): readonly number[] {
     return this.#sizes.filter((mtu) => mtu >= this.#best);
@@ -70,16 +70,16 @@ export class PmtuSweep {
   }
 
   /**
-   * Returns true if the previous sweep probed this size, so that a late acknowledgement is
-   * possible.
+   * Returns true if the previous MTU search probed this size. A late acknowledgement for the size
+   * may then still arrive.
    */
   hadBefore(mtu: number): boolean {
     return this.#earlier.includes(mtu);
   }
 
   /**
-   * Records an acknowledgement. Returns true if it is for the best size so far. Sizes that were not
-   * probed are ignored.
+   * Records a probe acknowledgement. Returns true if it is for the largest acknowledged size so
+   * far. Sizes that were not probed are ignored.
    */
   answer(mtu: number): boolean {
     if (mtu < this.#best || !this.has(mtu)) return false;

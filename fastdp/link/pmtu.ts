@@ -66,9 +66,9 @@ export class PathMtu {
   #known = false;
   /** The MTU last returned by `pollChange`. */
   #reportedMtu = 0;
-  /** Number of probes or sweep rounds sent in the current state. */
+  /** Number of probes, or rounds of probes, sent in the current state. */
   #sent = 0;
-  /** When the current state was entered. */
+  /** The time at which the current state was entered. */
   #sinceMs = 0;
   /** Recent acknowledgement delay. Acknowledgements travel over the control connection. */
   #ackDelayMs = 0;
@@ -144,11 +144,11 @@ export class PathMtu {
   handleTooBig(pathMtuBytes: number, nowMs: number): void {
     const reported = pathMtuBytes > 0 ? pathMtuBytes : COMMON_UNDERLAY_MTU;
     const mtu = Math.max(this.#leastMtu, Math.min(UNKNOWN_MTU, reported - this.#overheadBytes));
-    // EMSGSIZE errors come in bursts, so ignore those that do not lower the MTU, except while
-    // probing.
+    // // EMSGSIZE errors come in bursts. Outside the `probe` state, ignore an error that does not
+    // lower the MTU.
     if (mtu < this.#mtu) {
-      // The kernel's value is usually right, so use it while verifying it. The decrease may be
-      // temporary, so try to raise the MTU again soon.
+      // // The kernel's path MTU is usually right, so apply it immediately and verify it
+      // afterwards. The decrease may be temporary, so try to raise the MTU again soon.
       this.#use(mtu);
       this.#raiseAtMs = Math.min(this.#raiseAtMs, nowMs + FIRST_RAISE_DELAY_MS);
       this.#beginVerify(nowMs);
@@ -268,8 +268,8 @@ export class PathMtu {
   }
 
   /**
-   * Starts a sweep downwards from the current MTU. `lost` is the number of its probes that were
-   * already lost.
+   * Starts searching downwards from the current MTU. `lost` is the number of probes of that size
+   * that were already lost.
    */
   #beginSweep(lost: number, nowMs: number): void {
     const top = Math.min(this.#mtu, PROBE_MTU);
@@ -280,7 +280,9 @@ export class PathMtu {
     this.#sendRound(nowMs);
   }
 
-  /** Starts a sweep upwards after the kernel has reported a larger path MTU. */
+  /**
+   * Starts searching for a larger MTU after the kernel has reported an increase in the path MTU.
+   */
   #beginRaise(mtu: number, nowMs: number): void {
     const between = commonMtusBetween(this.#mtu, mtu, this.#overheadBytes);
     this.#sweep.begin([mtu, ...between, this.#mtu], mtu + 1, 0);
@@ -301,8 +303,8 @@ export class PathMtu {
       return;
     }
     if (best === 0) {
-      // No probe got through, so the MTU is not the problem. Leave the link to the heartbeat
-      // timeout.
+      // // Even the smallest probe was lost, so the MTU is not the problem. The heartbeat timeout
+      // will detect a dead link.
       this.#state = 'verified';
       this.#largeTraffic = true;
       this.#deadlineMs = nowMs + SILENT_RETRY_MS;
@@ -361,8 +363,8 @@ export class PathMtu {
 }
 
 /**
- * Returns the next timer tick. Ticks are aligned across neighbours so that an idle router wakes
- * only once for all of them.
+ * Returns the time of the next timer tick. All neighbours share the same ticks, so that an idle
+ * router wakes only once per interval.
  */
 const nextRoundMs = (nowMs: number): number =>
   (Math.floor(nowMs / VERIFY_INTERVAL_MS) + 1) * VERIFY_INTERVAL_MS;

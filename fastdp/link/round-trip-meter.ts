@@ -21,35 +21,40 @@ import {
 /**
  * Frame markers: the bytes `WNR` followed by the frame type. An MTU probe has zeros in this field.
  */
-const PROBE_MARK = 0x574e_5201;
-const ANSWER_MARK = 0x574e_5202;
+const PROBE_MARKER = 0x574e_5201;
+const REPLY_MARKER = 0x574e_5202;
 const MARK_AT = 14;
 const NUMBER_AT = 18;
 /** The minimum Ethernet frame size. It cannot be confused with a heartbeat, which is shorter. */
 const MIN_PROBE_BYTES = 60;
 /** Delays before the first probes, kept short so that an RTT is available soon after connecting. */
 const FIRST_WAITS_MS = [100, 400];
-/** Time after which an unanswered probe counts as lost. A late reply reverses this. */
+/**
+ * Time after which an unanswered probe counts as lost. If a reply arrives later, the result is
+ * corrected.
+ */
 const LOST_MS = 1_500;
 /** How long a late reply is still accepted. Queues on slow links can delay packets by seconds. */
 export const PROBE_REPLY_TIMEOUT_MS = 5_000;
-/** Number of probes in the statistics window, which is five minutes at the fastest probe rate. */
+/**
+ * Number of probes in the statistics window. This covers five minutes at the fastest probe rate.
+ */
 const WINDOW = 150;
 /**
- * Maximum age of a result on an idle link. This keeps three probes, so that old losses are
- * forgotten.
+ * Maximum age of a probe result on an idle link. Only about three results are kept, so old losses
+ * soon expire.
  */
 const MAX_AGE_MS = 11 * 60_000;
 /**
- * Gap between probes above which a link counts as idle. Active links keep the full window so that
- * low loss rates are visible.
+ * A link counts as idle if its probes are further apart than this interval. Active links keep all
+ * results in the window, so that low loss rates are visible.
  */
 const IDLE_GAP_MS = 60_000;
-/** Number of recent samples whose median is reported as the RTT, which filters out spikes. */
+/** Number of recent samples used for the reported RTT. The median is taken to filter out spikes. */
 const RECENT = 9;
 /** Rate limit for replying to one neighbour's probes. */
 const ANSWER_BURST = 256;
-const ANSWER_REFILL_MS = 5;
+const REPLY_REFILL_MS = 5;
 /** Maximum number of outstanding probes. */
 const MAX_PENDING = 256;
 /** Range of probe sizes for legacy peers. The size identifies which probe is being acknowledged. */
@@ -111,7 +116,7 @@ export class RoundTripMeter {
    */
   readonly #frames: LatencyProbeFrame[] = [];
   readonly #pongs: Pong[] = [];
-  readonly #answers = new TokenBucket({ capacity: ANSWER_BURST, refillMs: ANSWER_REFILL_MS }, 0);
+  readonly #replyLimit = new TokenBucket({ capacity: ANSWER_BURST, refillMs: REPLY_REFILL_MS }, 0);
   #probeAtMs: number | null = null;
   #started = 0;
   #nextNumber = 1;
@@ -163,16 +168,16 @@ export class RoundTripMeter {
     if (!this.#isV3Peer || frameBytes < MIN_PROBE_BYTES) return 'other';
     const mark = readU32(buffer, offset + MARK_AT);
     const number = readU32(buffer, offset + NUMBER_AT);
-    if (mark === ANSWER_MARK) this.#handleAnswer(number, preciseMs);
-    else if (mark !== PROBE_MARK) return 'other';
-    else if (!this.#answers.tryTake(preciseMs)) return 'flood';
-    else this.#frames.push({ frameBytes, mark: ANSWER_MARK, number, count: 1 });
+    if (mark === REPLY_MARKER) this.#handleReply(number, preciseMs);
+    else if (mark !== PROBE_MARKER) return 'other';
+    else if (!this.#replyLimit.tryTake(preciseMs)) return 'flood';
+    else this.#frames.push({ frameBytes, mark: REPLY_MARKER, number, count: 1 });
     return 'taken';
   }
 
   /** Handles a legacy peer's acknowledgement of a probe with this size. */
   handleVerified(mtu: number, preciseMs: number): void {
-    if (!this.#isV3Peer) this.#handleAnswer(mtu, preciseMs);
+    if (!this.#isV3Peer) this.#handleReply(mtu, preciseMs);
   }
 
   nextTimeout(): Timeout | null {
@@ -242,7 +247,7 @@ export class RoundTripMeter {
       const number = this.#nextNumber;
       this.#nextNumber = (number + 1) >>> 0;
       this.#pending.set(number, { sentMs, token, result: null });
-      this.#frames.push({ frameBytes, mark: PROBE_MARK, number, count: 1 });
+      this.#frames.push({ frameBytes, mark: PROBE_MARKER, number, count: 1 });
       return;
     }
     this.#pending.set(frameBytes - MARK_AT, { sentMs, token, result: null });
@@ -256,11 +261,11 @@ export class RoundTripMeter {
     const count = isGrouped ? GSO_PROBE_COUNT : 1;
     for (let i = 0; i < GSO_PROBE_COUNT; i += count) {
       const number = firstNumber + i;
-      this.#frames.push({ frameBytes: GSO_PROBE_BYTES, mark: PROBE_MARK, number, count });
+      this.#frames.push({ frameBytes: GSO_PROBE_BYTES, mark: PROBE_MARKER, number, count });
     }
   }
 
-  #handleAnswer(key: number, preciseMs: number): void {
+  #handleReply(key: number, preciseMs: number): void {
     if (key >= FIRST_GSO_PROBE_NUMBER) this.#gsoTest.handleAnswer(key);
     const probe = this.#pending.get(key);
     if (probe === undefined) return;

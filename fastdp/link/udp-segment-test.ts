@@ -17,14 +17,14 @@ export const GSO_PROBE_COUNT = 8;
 /** Size of each probe, small enough to fit any common path MTU. */
 export const GSO_PROBE_BYTES = 1000;
 /**
- * First probe number of the UDP GSO test. Latency probes are numbered from 1, so the two do not
- * collide.
+ * First probe number of the UDP GSO test. It is high enough not to collide with latency probes,
+ * which are numbered from 1.
  */
 export const FIRST_GSO_PROBE_NUMBER = 0x8000_0000;
 const ALL = 2 ** GSO_PROBE_COUNT - 1;
 /**
- * Number of rounds that must lose the same position in the batch before UDP GSO is considered
- * broken. With 10% packet loss, this happens by chance about once a century.
+ * UDP GSO is considered broken if the same position in the batch is lost in this many rounds. With
+ * 10% random packet loss, a false result occurs about once a century.
  */
 const ROUNDS = 6;
 const ANSWER_MS = 500;
@@ -39,11 +39,11 @@ export interface GsoProbeBatch {
 
 export class UdpSegmentTest {
   #state: 'idle' | 'grouped' | 'singly' | 'broken' = 'idle';
-  #isWanted = false;
+  #hasLargeTraffic = false;
   #firstNumber = FIRST_GSO_PROBE_NUMBER;
   /** Bitmask of the probes that were answered in the current round. */
   #answers = 0;
-  #faults = 0;
+  #failedRounds = 0;
   /** Bitmask of the batch positions that were lost in every round so far. */
   #lost = ALL;
   /** The earliest time for the next test while idle, or the reply deadline during a test. */
@@ -51,7 +51,7 @@ export class UdpSegmentTest {
 
   /** Records that a large datagram was sent. This is cheap enough for the hot path. */
   noteLargeTraffic(): void {
-    this.#isWanted = true;
+    this.#hasLargeTraffic = true;
   }
 
   get isBroken(): boolean {
@@ -78,8 +78,8 @@ export class UdpSegmentTest {
     if (nowMs < this.#atMs || this.#state === 'broken') return null;
     const isComplete = this.#answers === ALL;
     if (this.#state === 'idle') {
-      if (!this.#isWanted) return null;
-      this.#faults = 0;
+      if (!this.#hasLargeTraffic) return null;
+      this.#failedRounds = 0;
       this.#lost = ALL;
       return this.#send('grouped', nowMs);
     }
@@ -89,8 +89,8 @@ export class UdpSegmentTest {
       return this.#lost === 0 ? this.#rest(nowMs + RETRY_MS) : this.#send('singly', nowMs);
     }
     if (!isComplete) return this.#rest(nowMs + RETRY_MS);
-    this.#faults += 1;
-    if (this.#faults < ROUNDS) return this.#send('grouped', nowMs);
+    this.#failedRounds += 1;
+    if (this.#failedRounds < ROUNDS) return this.#send('grouped', nowMs);
     this.#state = 'broken';
     return null;
   }
@@ -110,7 +110,7 @@ export class UdpSegmentTest {
 
   #rest(untilMs: number): null {
     this.#state = 'idle';
-    this.#isWanted = false;
+    this.#hasLargeTraffic = false;
     this.#atMs = untilMs;
     return null;
   }

@@ -52,7 +52,10 @@ interface Waiting {
 export class DirectedArp {
   /** MAC addresses of remote workloads by IP address, oldest first. BOUNDED by MAX_ADDRESSES. */
   readonly #owners = new Map<IpKey, Owner>();
-  /** When a request from each local workload was last flooded. BOUNDED by MAX_ADDRESSES. */
+  /**
+   * The time at which a request from each local workload was last flooded. BOUNDED by
+   * MAX_ADDRESSES.
+   */
   readonly #lastFlooded = new Map<IpKey, { readonly mac: number; readonly atMs: number }>();
   /** Unicast requests that are awaiting a reply, oldest first. BOUNDED by MAX_WAITING. */
   readonly #waiting = new Map<IpKey, Waiting>();
@@ -78,8 +81,8 @@ export class DirectedArp {
   }
 
   /**
-   * Returns the MAC address to which a broadcast or multicast request can be unicast, or null if
-   * the frame must be flooded.
+   * Returns the MAC address to use for sending an ARP or NDP request as unicast, or null if the
+   * request must be flooded.
    */
   ownerFor(frame: Frame, nowMs: number): number | null {
     const message = parseArpOrNdp(frame);
@@ -131,8 +134,8 @@ export class DirectedArp {
   }
 
   /**
-   * Returns true if the sender was flooded recently. Otherwise records that this message will be
-   * flooded.
+   * Returns true if a message from this sender was flooded recently. Otherwise records that this
+   * message will be flooded.
    */
   #wasFloodedRecently({ ip, mac, target }: AddressResolutionMessage, nowMs: number): boolean {
     const flooded = this.#lastFlooded.get(ip as IpKey);

@@ -5,7 +5,10 @@
  */
 import { TokenBucket } from '../../core/rate-limit.js';
 
-/** Number of token buckets. Source addresses are hashed to buckets, so some addresses share one. */
+/**
+ * Number of token buckets. Source addresses are hashed to buckets, so several addresses may share a
+ * bucket.
+ */
 const BUCKETS = 61;
 
 /** Maximum number of unknown unicast frames per second from one source. */
@@ -17,8 +20,8 @@ export const UNKNOWN_UNICAST_PER_SECOND = 10_000;
  */
 export const UNSUBSCRIBED_COPIES_PER_SECOND = 200_000;
 /**
- * Maximum number of copies charged per frame, so that 10,000 frames per second still pass in a
- * large mesh.
+ * Maximum number of copies of one frame that count towards the rate limit. The cap lets 10,000
+ * frames per second pass even in a large mesh.
  */
 export const MAX_CHARGED_COPIES_PER_FRAME = 20;
 

@@ -114,7 +114,8 @@ export class FrameForwarding implements FragmentSink {
         return this.#counters.drop(DropReason.unknownFlood);
       }
       const sent = this.broadcast(frame, this.#localPeer, null, nowMs);
-      // `broadcast` counts drops per neighbour, so count the case of having no neighbours here.
+      // // `broadcast` counts drops per neighbour. If there are no neighbours, count the drop here
+      // instead.
       return sent === DropReason.noRoute ? this.#counters.drop(sent) : sent;
     }
     target.destination = peer as PeerName;
@@ -190,8 +191,8 @@ export class FrameForwarding implements FragmentSink {
   }
 
   /**
-   * Reports an oversized end-to-end encrypted frame to its source peer. A relay cannot read the
-   * frame, so only the source can send an ICMP error.
+   * Notifies the source peer that its end-to-end encrypted frame exceeds the MTU. A relay cannot
+   * read the frame, so only the source can send an ICMP error.
    */
   #reportSealed({ link, source, destination }: SendTarget, frame: Frame): void {
     if (!isSealedFrame(frame.buffer, frame.offset, frame.bytes)) return;
@@ -275,8 +276,9 @@ export class FrameForwarding implements FragmentSink {
     const checksum = frame.mayBePartial ? this.#partialChecksum : null;
     if (clampMss(frame, mtu, checksum)) this.#counters.mssClamped += 1;
     const fit = chooseMtuAction(frame, mtu, path, isBroadcast);
-    const goesWhole = fit === MtuAction.df || fit === MtuAction.nonDf;
-    if (frame.mayBePartial && !(goesWhole && link.partialChecksums)) this.completeChecksum(frame);
+    const isUnfragmented = fit === MtuAction.df || fit === MtuAction.nonDf;
+    if (frame.mayBePartial && !(isUnfragmented && link.partialChecksums))
+      this.completeChecksum(frame);
     switch (fit) {
       case MtuAction.df:
       case MtuAction.nonDf:

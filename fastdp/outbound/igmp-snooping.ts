@@ -32,7 +32,7 @@ export class IgmpSnooping {
     if (reports.length > 0) this.#add({ type: 'report', mac, reports }, nowMs);
   }
 
-  /** Reports a MAC address that has newly appeared on the bridge. */
+  /** Notifies the main thread that a new MAC address has appeared on the bridge. */
   handleArrival(mac: number, nowMs: number): void {
     this.#add({ type: 'arrived', mac: mac as Mac }, nowMs);
   }

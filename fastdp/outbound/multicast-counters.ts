@@ -53,8 +53,8 @@ export class MulticastCounters {
   /**
    * Counts a multicast data frame. Returns the stream's frame rate at the end of a measurement
    * window, or 0 otherwise.
-   * @param copies Numbers of copies for subscribed and unsubscribed hosts. The latter count as
-   *   dropped unless `floods` is true.
+   * @param copies The numbers of copies for subscribed and unsubscribed hosts. Copies for
+   *   unsubscribed hosts count as dropped unless `floods` is true.
    */
   count(
     frame: Frame,

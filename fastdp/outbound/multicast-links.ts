@@ -32,16 +32,16 @@ import { MulticastCounters } from './multicast-counters.js';
 /** Maximum number of cached group routes per source. The cache is cleared when it fills up. */
 const MAX_GROUP_ROUTES = 8_192;
 /**
- * Rate limit for branch requests, each of which costs the main thread a topology search: a burst of
- * 20, then 20 per second.
+ * Rate limit for requesting multicast trees from the main thread: a burst of 20, then 20 per
+ * second. Each request causes a search of the topology.
  */
 const BRANCH_REQUEST_LIMIT = { capacity: 20, refillMs: 50 };
 const REPORTS = 0;
 /** Minimum frames per second at which a stream triggers direct connections to its listeners. */
 const STEADY_FRAMES = 20;
 /**
- * Maximum number of listening hosts to connect to directly. With more, relays share the work of
- * replication.
+ * Maximum number of listening hosts to connect to directly. If a group has more listeners, relays
+ * replicate its frames instead.
  */
 const MAX_DIRECT = 8;
 
@@ -58,12 +58,13 @@ interface Tree {
   /** The next hop towards each host, or null until the main thread has computed the branches. */
   branches: ReadonlyMap<PeerName, PeerName> | null;
   /** Cached routes by group MAC address. BOUNDED by MAX_GROUP_ROUTES. */
-  readonly ways: Map<number, GroupRoute>;
+  readonly groupRoutes: Map<number, GroupRoute>;
 }
 
 export class MulticastLinks {
   /**
-   * Called to request a source's branches, which the main thread supplies through `setBranches`.
+   * Called to request the multicast tree of a source peer. The main thread responds by calling
+   * `setBranches`.
    */
   onBranchesWanted: (source: PeerName) => void = () => {};
   readonly #localPeer: PeerName;
@@ -102,9 +103,9 @@ export class MulticastLinks {
     if (macs === null) this.#needs.delete(host);
     else this.#needs.set(host, new Set(macs));
     const isOther = macs === null || before === undefined;
-    for (const { ways } of this.#trees.values()) {
-      if (isOther) ways.clear();
-      else for (const mac of [...macs, ...before]) ways.delete(mac);
+    for (const { groupRoutes } of this.#trees.values()) {
+      if (isOther) groupRoutes.clear();
+      else for (const mac of [...macs, ...before]) groupRoutes.delete(mac);
     }
   }
 
@@ -133,8 +134,8 @@ export class MulticastLinks {
   }
 
   /**
-   * Counts a frame from a local workload and returns its links. Above the flood limit, only links
-   * to subscribed hosts are returned.
+   * Counts a multicast frame from a local workload and returns the links to send it on. If the
+   * workload exceeds its flood rate limit, only links to subscribed hosts are returned.
    */
   #limit(frame: Frame, { links, asked, listeners }: GroupRoute, nowMs: number): readonly Link[] {
     const unasked = links.length - asked.length;
@@ -154,21 +155,24 @@ export class MulticastLinks {
     }
     const tree = this.#trees.get(source) ?? this.#addTree(source, nowMs);
     if (tree === null || tree.branches === null) return null;
-    let route = tree.ways.get(group);
+    let route = tree.groupRoutes.get(group);
     if (route === undefined) {
-      if (tree.ways.size >= MAX_GROUP_ROUTES) tree.ways.clear();
+      if (tree.groupRoutes.size >= MAX_GROUP_ROUTES) tree.groupRoutes.clear();
       route = this.#buildRoute(group, source, tree.branches);
-      tree.ways.set(group, route);
+      tree.groupRoutes.set(group, route);
     }
     return route;
   }
 
-  /** Creates the tree for a source. Returns null if branch requests are being rate-limited. */
+  /**
+   * Creates the multicast tree for a source peer. Returns null if the rate limit for tree requests
+   * is exceeded.
+   */
   #addTree(source: PeerName, nowMs: number): Tree | null {
     const isLocal = source === this.#localPeer;
     this.#branchRequestLimit ??= new TokenBucket(BRANCH_REQUEST_LIMIT, nowMs);
     if (!isLocal && !this.#branchRequestLimit.tryTake(nowMs)) return null;
-    const tree = { branches: isLocal ? this.#routes.nextHops : null, ways: new Map() };
+    const tree = { branches: isLocal ? this.#routes.nextHops : null, groupRoutes: new Map() };
     this.#trees.set(source, tree);
     if (!isLocal) this.onBranchesWanted(source);
     return tree;

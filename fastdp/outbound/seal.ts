@@ -1,11 +1,11 @@
 /**
- * Fourth outbound stage: packs frames with the same next hop and DF class into datagrams, and
+ * Fourth outbound stage: packs frames with the same next hop and DF flag into datagrams, and
  * encrypts them.
  * Source: docs/reference/wire-protocol.md 10.2, 10.4, 10.8.
  *
  * Frames are buffered at most until the end of the current batch. A frame that nearly fills a
- * datagram is written directly to the port's arena. Smaller frames are collected in one of a fixed
- * number of builders, each serving one next hop and class.
+ * datagram is written directly to the UDP port's send buffer (the arena). Smaller frames are
+ * collected in a fixed pool of datagram builders. Each builder serves one next hop and DF flag.
  */
 
 import { MAX_BATCH_DATAGRAMS, type Secretbox } from '../../core/crypto/datagram-ciphers.js';
@@ -37,11 +37,14 @@ export const BUILDER_BYTES = BUILDER_COUNT * MAX_DATAGRAM_BYTES;
  * is considered full.
  */
 const LEAST_RECORD_BYTES = RECORD_HEADER_BYTES + 42;
-/** Packing limit while the path MTU is unknown, small enough to fit any common link. */
+/**
+ * Maximum payload when packing several frames into a datagram while the path MTU is unknown. It
+ * fits any common link.
+ */
 const CAUTIOUS_PAYLOAD_BYTES = 1200;
 /**
- * Record size above which a datagram could be lost to an MTU problem, and so triggers MTU
- * verification.
+ * Records larger than this trigger path MTU verification, because an MTU problem could cause their
+ * loss.
  */
 const LARGE_RECORD_BYTES = 512;
 const DF_BIT = 0x8000_0000;
@@ -70,8 +73,8 @@ export class DatagramSealer {
   readonly #localHigh: number;
   readonly #localLow: number;
   /** The record header for the current GSO frame, with a 32-bit view for fast copying. */
-  readonly #names = new Uint8Array(16);
-  readonly #nameWords = new Int32Array(this.#names.buffer);
+  readonly #recordHeader = new Uint8Array(16);
+  readonly #recordHeaderWords = new Int32Array(this.#recordHeader.buffer);
   readonly #copier: BufferCopier;
   /** Datagram builders. Those in use come first, oldest first. BOUNDED by BUILDER_COUNT. */
   readonly #builders: Builder[] = [];
@@ -96,8 +99,8 @@ export class DatagramSealer {
   }
 
   /**
-   * Adds a frame to a datagram, which is queued no later than the next `sealAll`. Frames with the
-   * same next hop and class stay in order. Returns `none` or `exceedsDatagram`.
+   * Adds a frame to a datagram. The datagram is queued no later than the next `sealAll`. Frames
+   * with the same next hop and DF flag stay in order. Returns `none` or `exceedsDatagram`.
    * @param target The source, destination and link. The link's address must be known.
    */
   append(target: SendTarget, df: boolean, frame: FrameBytes): DropReason {
@@ -158,7 +161,7 @@ export class DatagramSealer {
     const datagramBytes = link.overheadBytes + fullBytes;
     const perGroup = Math.min(MAX_BATCH_DATAGRAMS, Math.floor(MAX_DATAGRAM_BYTES / datagramBytes));
     const { source, destination } = target;
-    writeRecordHeader(this.#names, 0, source as PeerName, destination as PeerName, 0);
+    writeRecordHeader(this.#recordHeader, 0, source as PeerName, destination as PeerName, 0);
     for (let first = 0; first < count; first += perGroup) {
       const group = Math.min(perGroup, count - first);
       const start = this.#datagrams.reserve(group * datagramBytes);
@@ -172,8 +175,9 @@ export class DatagramSealer {
   }
 
   /**
-   * Builds consecutive encrypted datagrams for segments [`first`, `last`) at arena offset `start`,
-   * and returns the end offset. `#names` must already hold the record header.
+   * Builds consecutive encrypted datagrams for segments [`first`, `last`), starting at offset
+   * `start` in the send buffer. Returns the end offset. `#names` must already hold the record
+   * header.
    */
   #buildSegments(
     link: Link,
@@ -185,7 +189,7 @@ export class DatagramSealer {
   ): number {
     const { arena } = this.#datagrams;
     const view = this.#arenaView;
-    const names = this.#nameWords;
+    const names = this.#recordHeaderWords;
     const { headerBytes } = frame;
     const keys = link.sendKeys;
     let recordBytes = 0;
@@ -232,8 +236,8 @@ export class DatagramSealer {
   ): void {
     const recordBytes = RECORD_HEADER_BYTES + frameBytes;
     const arena = this.#datagrams.arena;
-    // Keep the probe out of other batches, because virtual links pass a UDP GSO batch even if its
-    // datagrams exceed the MTU.
+    // // Flush first so that the probe is not batched with other datagrams. Virtual links forward a
+    // UDP GSO batch even if its datagrams exceed the MTU.
     this.#datagrams.flush();
     const bytes = link.overheadBytes + recordBytes;
     const start = this.#datagrams.reserve(count * bytes);
@@ -286,8 +290,8 @@ export class DatagramSealer {
   #seal(builder: Builder): void {
     const { df, recordBytes, records } = builder;
     const link = builder.link as Link;
-    // Release the builder first, so that if the port throws, the records are dropped instead of
-    // retried forever.
+    // // Release the builder before sending. If sending throws, the records are then dropped
+    // instead of being retried forever.
     this.#release(this.#builders.indexOf(builder), builder);
     const at = this.#reserve(link, recordBytes);
     this.#copier.copy(records, 0, this.#datagrams.arena, at + link.headerBytes, recordBytes);
@@ -347,9 +351,9 @@ export class DatagramSealer {
 }
 
 /**
- * Records large workload datagrams, which trigger path MTU verification. Probes are excluded
- * because they would trigger further probes. Datagrams without DF count too, because an MTU black
- * hole also drops them.
+ * Records that a large workload datagram was sent, to trigger path MTU verification. Probes are not
+ * recorded, because they would trigger further probes. Datagrams without DF are recorded, because
+ * an MTU black hole also drops them.
  */
 function noteSize(link: Link, recordBytes: number): void {
   if (recordBytes <= LARGE_RECORD_BYTES) return;

@@ -8,8 +8,8 @@ import type { Link } from '../link/link.js';
 import type { DatagramPort } from '../port-interfaces.js';
 
 /**
- * Queues the first `bytes` of the last reserved region as datagrams of `segmentBytes` each. The
- * last datagram may be shorter. The link's address must be known.
+ * Queues the first `bytes` of the region last reserved in the send buffer, as datagrams of
+ * `segmentBytes` each. The last datagram may be shorter. The link's address must be known.
  */
 export function transmit(
   datagrams: DatagramPort,

@@ -20,9 +20,9 @@ export class BufferCopier {
   #to: Uint8Array | null = null;
   #toBase = -1;
 
-  /** Creates a copier for the ArrayBuffer that backs `home`. */
-  constructor(home: Uint8Array) {
-    this.#memory = new Uint8Array(home.buffer);
+  /** Creates a copier that is optimised for the ArrayBuffer that backs `sharedBytes`. */
+  constructor(sharedBytes: Uint8Array) {
+    this.#memory = new Uint8Array(sharedBytes.buffer);
   }
 
   /** Copies `count` bytes. The source and destination ranges must not overlap. */

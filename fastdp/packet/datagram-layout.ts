@@ -147,8 +147,9 @@ export function recordDestination(buffer: Uint8Array, frameOffset: number): Peer
 }
 
 /**
- * Receives the records of a datagram. Each frame is valid only during the call. The peer names are
- * left unparsed in the preceding header, because flow cache hits do not need them.
+ * Receives the records of a datagram. Each frame is valid only during the call. The source and
+ * destination peers are not parsed, because a flow cache hit does not need them. They can be read
+ * from the record header before the frame.
  */
 export interface RecordSink {
   handleRecord(buffer: Uint8Array, frameOffset: number, frameBytes: number): void;

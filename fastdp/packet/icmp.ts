@@ -22,7 +22,8 @@ const TTL = 64;
 
 /**
  * Receives a locally generated ICMP error frame, which starts at `buffer[0]` and is valid only
- * during the call. Its source and destination peers are the reverse of the original frame's.
+ * during the call. `source` and `destination` are swapped relative to the frame that caused the
+ * error.
  */
 export type IcmpErrorSink = (
   buffer: Uint8Array,

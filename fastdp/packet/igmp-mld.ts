@@ -26,7 +26,10 @@ export const MulticastFrameKind = {
   stream: 1,
   /** An IGMP or MLD membership report or leave message. */
   report: 2,
-  /** An IGMP or MLD query or a PIM message, which indicates a multicast router. */
+  /**
+   * An IGMP query, MLD query or PIM message. Any of these indicates that the sender is a multicast
+   * router.
+   */
   router: 3,
 } as const;
 export type MulticastFrameKind = (typeof MulticastFrameKind)[keyof typeof MulticastFrameKind];
@@ -62,7 +65,10 @@ const MLD_REPORT_2 = 143;
  * group.
  */
 const INCLUDE = [1, 3];
-/** Record type for dropping some sources. The listener may still want other sources. */
+/**
+ * The record type with which a listener blocks some sources. The listener may still want traffic
+ * from other sources.
+ */
 const BLOCK_OLD_SOURCES = 6;
 
 /** Returns the address family of a frame, which must have an IP header. */
@@ -121,8 +127,8 @@ function mldKind(frame: Frame): MulticastFrameKind {
 
 /**
  * Returns the offset of the MLD message in the frame, or 0 if there is none. MLD normally follows a
- * hop-by-hop header, but workloads also accept reports after other extension headers, and may then
- * suppress their own.
+ * hop-by-hop header. Other extension headers are skipped too, because workloads accept such reports
+ * and may then suppress their own reports.
  */
 function findMld({ buffer, offset, bytes, ipOffset }: Frame): number {
   let next = buffer[offset + ipOffset + 6] as number;
@@ -139,7 +145,7 @@ function findMld({ buffer, offset, bytes, ipOffset }: Frame): number {
 }
 
 /**
- * Parses an IGMP or MLD report and returns its groups, omitting those that are always flooded. A
+ * Parses an IGMP or MLD report and returns its groups, except for groups that are always flooded. A
  * truncated report is parsed as far as possible.
  */
 export function parseMembershipReports(frame: Frame): GroupReport[] {

@@ -50,7 +50,9 @@ export function isSealedFrame(buffer: Uint8Array, offset: number, frameBytes: nu
   );
 }
 
-/** Returns the frame's counter, or −1 if it exceeds 32 bits, which a valid counter never does. */
+/**
+ * Returns the frame's nonce counter, or −1 if the counter is invalid because it exceeds 32 bits.
+ */
 export function sealedCounter(buffer: Uint8Array, offset: number): number {
   return buffer[offset + 15] === 0 ? readU32(buffer, offset + 16) : -1;
 }

@@ -63,8 +63,8 @@ export interface BpfMapSpec {
 }
 
 /**
- * The `bpf_attr` argument of a bpf(2) call. It keeps the buffers that it points to from being
- * garbage-collected.
+ * The `bpf_attr` argument of a bpf(2) call. The object holds references to the buffers that it
+ * points to, so that they are not garbage-collected.
  */
 export class BpfAttr {
   readonly memory = new Memory(ATTRIBUTE_BYTES);
@@ -97,9 +97,9 @@ export class BpfMap {
   readonly #next: Memory;
   readonly #value: Memory;
   /** Preallocated `bpf_attr` arguments for lookups and updates, deletions, and key iteration. */
-  readonly #element: BpfAttr;
-  readonly #place: BpfAttr;
-  readonly #list: BpfAttr;
+  readonly #elementAttr: BpfAttr;
+  readonly #deleteAttr: BpfAttr;
+  readonly #nextKeyAttr: BpfAttr;
 
   private constructor(fd: number, name: string, shape: BpfMapSpec) {
     this.fd = fd;
@@ -108,9 +108,9 @@ export class BpfMap {
     this.#key = new Memory(shape.keyBytes);
     this.#next = new Memory(shape.keyBytes);
     this.#value = new Memory(shape.valueBytes);
-    this.#element = new BpfAttr().set(0, fd).point(8, this.#key).point(16, this.#value);
-    this.#place = new BpfAttr().set(0, fd).point(8, this.#key);
-    this.#list = new BpfAttr().set(0, fd).point(16, this.#next);
+    this.#elementAttr = new BpfAttr().set(0, fd).point(8, this.#key).point(16, this.#value);
+    this.#deleteAttr = new BpfAttr().set(0, fd).point(8, this.#key);
+    this.#nextKeyAttr = new BpfAttr().set(0, fd).point(16, this.#next);
   }
 
   /**
@@ -134,7 +134,7 @@ export class BpfMap {
   /** Returns a copy of the value, or null if the key is absent. */
   get(key: Uint8Array): Uint8Array | null {
     this.#key.bytes.set(key);
-    if (tryBpf(BpfCommand.lookup, this.#element) >= 0) return this.#value.bytes.slice();
+    if (tryBpf(BpfCommand.lookup, this.#elementAttr) >= 0) return this.#value.bytes.slice();
     this.#expectAbsent('look up in');
     return null;
   }
@@ -162,13 +162,13 @@ export class BpfMap {
   set(key: Uint8Array, value: Uint8Array): void {
     this.#key.bytes.set(key);
     this.#value.bytes.set(value);
-    bpf(BpfCommand.update, this.#element, `write to map ${this.name}`);
+    bpf(BpfCommand.update, this.#elementAttr, `write to map ${this.name}`);
   }
 
   /** Deletes an entry. Returns false if the key was absent. */
   delete(key: Uint8Array): boolean {
     this.#key.bytes.set(key);
-    if (tryBpf(BpfCommand.delete, this.#place) >= 0) return true;
+    if (tryBpf(BpfCommand.delete, this.#deleteAttr) >= 0) return true;
     this.#expectAbsent('delete from');
     return false;
   }
@@ -180,11 +180,14 @@ export class BpfMap {
   keys(): Uint8Array[] {
     const keys: Uint8Array[] = [];
     // A null key pointer requests the first key.
-    this.#list.memory.setWord(8, 0);
-    while (keys.length < this.shape.maxEntries && tryBpf(BpfCommand.nextKey, this.#list) >= 0) {
+    this.#nextKeyAttr.memory.setWord(8, 0);
+    while (
+      keys.length < this.shape.maxEntries &&
+      tryBpf(BpfCommand.nextKey, this.#nextKeyAttr) >= 0
+    ) {
       keys.push(this.#next.bytes.slice());
       this.#key.bytes.set(this.#next.bytes);
-      this.#list.memory.setWord(8, this.#key.address);
+      this.#nextKeyAttr.memory.setWord(8, this.#key.address);
     }
     return keys;
   }
@@ -193,8 +196,8 @@ export class BpfMap {
     libc.close(this.fd);
   }
 
-  #expectAbsent(what: string): void {
-    if (errno() !== Errno.ENOENT) throw sysError('bpf', `${what} map ${this.name}`);
+  #expectAbsent(description: string): void {
+    if (errno() !== Errno.ENOENT) throw sysError('bpf', `${description} map ${this.name}`);
   }
 }
 
@@ -230,8 +233,8 @@ export class BpfProgram {
       .name(48, name);
     let fd = tryBpf(BpfCommand.loadProgram, attribute);
     if (fd >= 0) return new BpfProgram(fd, name);
-    // Retry with the verifier log enabled. Logging is off at first because it is slow, and a log
-    // overflow fails the load.
+    // // Retry with the verifier log enabled. The first attempt omits the log, because logging is
+    // slow and a log overflow makes the load fail.
     const log = new Memory(LOG_BYTES);
     attribute.set(24, 1, LOG_BYTES).point(32, log);
     fd = tryBpf(BpfCommand.loadProgram, attribute);
@@ -313,8 +316,8 @@ function openMap(id: number): BpfMap {
 }
 
 /** Opens a program or map by ID and returns its descriptor. Requires CAP_SYS_ADMIN. */
-export function openById(command: number, id: number, what: string): number {
-  return bpf(command, new BpfAttr().set(0, id), `open ${what} ${id}`);
+export function openById(command: number, id: number, description: string): number {
+  return bpf(command, new BpfAttr().set(0, id), `open ${description} ${id}`);
 }
 
 function readInfo(fd: number, info: Memory): void {
@@ -322,9 +325,9 @@ function readInfo(fd: number, info: Memory): void {
 }
 
 /** Calls bpf(2), and throws a SysError if it fails. */
-export function bpf(command: number, attribute: BpfAttr, what: string): number {
+export function bpf(command: number, attribute: BpfAttr, description: string): number {
   const result = tryBpf(command, attribute);
-  if (result < 0) throw lastBpfError(what);
+  if (result < 0) throw lastBpfError(description);
   return result;
 }
 
@@ -332,9 +335,12 @@ export function bpf(command: number, attribute: BpfAttr, what: string): number {
  * Creates the error for the last bpf(2) call. For EPERM, the message names the required
  * capabilities.
  */
-function lastBpfError(what: string): SysError {
+function lastBpfError(description: string): SysError {
   const forbidden = errno() === Errno.EPERM;
-  return sysError('bpf', forbidden ? `${what}: requires CAP_BPF and CAP_NET_ADMIN` : what);
+  return sysError(
+    'bpf',
+    forbidden ? `${description}: requires CAP_BPF and CAP_NET_ADMIN` : description,
+  );
 }
 
 let limitRaised = false;
@@ -363,7 +369,7 @@ function raiseMemoryLimit(): void {
   limitRaised = true;
   const limits = new Memory(16);
   limits.bytes.fill(0xff);
-  // Ignore failure: without the privilege the limit stays unchanged, and newer kernels do not use
-  // it.
+  // // Ignore failure. An unprivileged process cannot raise the limit, and Linux 5.11 and later do
+  // not apply it to maps.
   setrlimit(RLIMIT_MEMLOCK, limits.address);
 }

@@ -34,12 +34,12 @@ const AAD_SPACE = 16;
  * Loads the AEGIS-256 backend. Returns null if the library is missing or the CPU lacks the required
  * instructions.
  */
-export function aegisAead(makeCalls = () => new CallList()): AeadFactory | null {
+export function aegisAead(createCallBatch = () => new CallList()): AeadFactory | null {
   try {
     if (!hasFeatures(process.arch === 'x64' ? ['aes', 'avx'] : ['aes'])) return null;
     const library = packageFile(import.meta.url, `dist/aegis/${process.arch}.so`);
     const sharedFor = (name: string): Shared => ({
-      calls: makeCalls(),
+      calls: createCallBatch(),
       cipher: findFunction(name, library),
       nonces: Memory.low(MAX_BATCH_DATAGRAMS * NONCE_BYTES),
       buffers: new AddressCache(),
@@ -48,7 +48,8 @@ export function aegisAead(makeCalls = () => new CallList()): AeadFactory | null 
     const opening = sharedFor('aegis256_decrypt_detached');
     return createAeadFactory(
       'libaegis',
-      (isSealing, ...given) => new AegisKey(isSealing ? sealing : opening, isSealing, ...given),
+      (isSealing, ...keyMaterial) =>
+        new AegisKey(isSealing ? sealing : opening, isSealing, ...keyMaterial),
     );
   } catch {
     return null;
@@ -56,8 +57,8 @@ export function aegisAead(makeCalls = () => new CallList()): AeadFactory | null 
 }
 
 /**
- * State shared by a thread's keys for one direction. Sealing and opening have separate call lists,
- * so alternating between them does not reset the constant arguments.
+ * State shared by all of a thread's keys for one direction. Encryption and decryption use separate
+ * call batches, so that alternating between them does not overwrite the constant arguments.
  */
 interface Shared {
   readonly calls: CallList;
@@ -76,7 +77,7 @@ class AegisKey implements AeadBackendKey {
    * datagram.
    */
   readonly #aads = new Memory(2 * AAD_SPACE);
-  readonly #purpose: number;
+  readonly #ownerId: number;
 
   constructor(
     shared: Shared,
@@ -90,7 +91,7 @@ class AegisKey implements AeadBackendKey {
     this.#key.bytes.set(key);
     this.#salt = salt.slice();
     for (const at of [0, AAD_SPACE]) this.#aads.bytes.set(context, at);
-    this.#purpose = shared.calls.newOwner();
+    this.#ownerId = shared.calls.newOwner();
   }
 
   run(
@@ -116,7 +117,7 @@ class AegisKey implements AeadBackendKey {
       const counterAt = i * NONCE_BYTES + SALT_BYTES;
       nonces.view.setInt32(counterAt, view.getInt32(at));
       nonces.view.setInt32(counterAt + 4, view.getInt32(at + 4));
-      if (calls.claim(i, this.#purpose)) this.#setConstants(i);
+      if (calls.claim(i, this.#ownerId)) this.#setConstants(i);
       const text = address + at + COUNTER_BYTES;
       const textBytes = (isLast ? lastBytes : bytes) - AEAD_OVERHEAD_BYTES;
       calls.set(i, 1, text);

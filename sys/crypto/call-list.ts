@@ -107,7 +107,7 @@ export class CallList {
   readonly #memory = Memory.low(MAX_CALLS * ENTRY_WORDS * 8);
   readonly #halves = new Int32Array(this.#memory.bytes.buffer, 0, MAX_CALLS * ENTRY_WORDS * 2);
   readonly #address = this.#memory.address;
-  /** For each call slot, the ID of the owner whose constant arguments it holds. */
+  /** For each call slot, the ID of the caller whose constant arguments the slot holds. */
   readonly #owners = new Float64Array(MAX_CALLS);
   #ownerCount = 0;
 
@@ -118,7 +118,8 @@ export class CallList {
   }
 
   /**
-   * Allocates an owner ID for `claim`. An owner is a caller whose arguments are mostly constant.
+   * Allocates an ID that identifies a caller to `claim`. Callers use it to avoid rewriting
+   * arguments that do not change between calls.
    */
   newOwner(): number {
     this.#ownerCount += 1;
@@ -126,8 +127,8 @@ export class CallList {
   }
 
   /**
-   * Assigns a call slot to an owner. Returns true if the owner changed, so that the constant
-   * arguments must be written again.
+   * Assigns a call slot to a caller. Returns true if another caller used the slot last, in which
+   * case the constant arguments must be written again.
    */
   claim(call: number, owner: number): boolean {
     if (this.#owners[call] === owner) return false;

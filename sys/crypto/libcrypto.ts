@@ -68,15 +68,16 @@ function declareEvp(calls: CallList): Evp {
 }
 
 /** Loads the OpenSSL backend. Returns null if this process does not export OpenSSL's functions. */
-export function opensslAead(makeCalls = () => new CallList()): AeadFactory | null {
+export function opensslAead(createCallBatch = () => new CallList()): AeadFactory | null {
   try {
-    // Use a separate call list per direction, so that alternating between sealing and opening does
-    // not reset the constant arguments.
-    const sealing = declareEvp(makeCalls());
-    const opening = { ...sealing, calls: makeCalls(), buffers: new AddressCache() };
+    // // Use separate call batches for encryption and decryption, so that alternating between them
+    // does not overwrite the constant arguments.
+    const sealing = declareEvp(createCallBatch());
+    const opening = { ...sealing, calls: createCallBatch(), buffers: new AddressCache() };
     return createAeadFactory(
       `OpenSSL ${process.versions.openssl}`,
-      (isSealing, ...given) => new EvpKey(isSealing ? sealing : opening, isSealing, ...given),
+      (isSealing, ...keyMaterial) =>
+        new EvpKey(isSealing ? sealing : opening, isSealing, ...keyMaterial),
     );
   } catch {
     return null;
@@ -94,8 +95,8 @@ const OSSL_PARAM_BYTES = 40;
 const OSSL_PARAM_OCTET_STRING = 5;
 
 /**
- * Builds the parameter block for the associated data. Only its address has to be passed for each
- * datagram.
+ * Builds the OSSL_PARAM block for the associated data. Each datagram then needs only the block's
+ * address.
  */
 function aadParameters(context: Uint8Array): Memory {
   const memory = new Memory(PARAMETERS_OFFSET + 2 * OSSL_PARAM_BYTES);
@@ -115,7 +116,7 @@ class EvpKey implements AeadBackendKey {
   /** Parameter blocks for a batch's full-size datagrams and for its last datagram. */
   readonly #aad: Memory;
   readonly #lastAad: Memory;
-  readonly #purpose: number;
+  readonly #ownerId: number;
   readonly #isSealing: boolean;
 
   constructor(
@@ -128,7 +129,7 @@ class EvpKey implements AeadBackendKey {
     this.#evp = evp;
     this.#aad = aadParameters(context);
     this.#lastAad = aadParameters(context);
-    this.#purpose = evp.calls.newOwner();
+    this.#ownerId = evp.calls.newOwner();
     this.#isSealing = isSealing;
     const secret = new Memory(KEY_BYTES + SALT_BYTES + COUNTER_BYTES);
     secret.bytes.set(key);
@@ -163,7 +164,7 @@ class EvpKey implements AeadBackendKey {
       const at = start + i * stride;
       const first = 2 * i;
       const second = first + 1;
-      if (calls.claim(first, this.#purpose)) this.#setConstants(first, second);
+      if (calls.claim(first, this.#ownerId)) this.#setConstants(first, second);
       calls.set(first, 2, (isLast ? this.#lastAad : this.#aad).address + PARAMETERS_OFFSET);
       calls.set(second, 2, at);
       calls.set(second, 3, at);

@@ -36,9 +36,9 @@ const FLAGS_OFFSET = 16;
 const NAME_LIMIT = 15;
 const SIOCSIFTXQLEN = 0x8943;
 /**
- * Length of the TAP transmit queue, beyond which frames are dropped. The kernel's default of 500 is
- * too short for bursts such as an uncompressed camera image (700 to 4,000 frames). On small hosts,
- * the length is capped so that a queue of 64 KiB frames uses at most 1/16 of RAM.
+ * Length of the TAP transmit queue. Frames are dropped when the queue is full. The kernel's default
+ * of 500 is too short for bursts such as an uncompressed camera image (700 to 4,000 frames). On
+ * small hosts, the length is capped so that a queue of 64 KiB frames uses at most 1/16 of RAM.
  */
 const QUEUED_FRAMES = Math.max(500, Math.min(4096, Math.floor(totalmem() / 2 ** 20)));
 
@@ -127,15 +127,15 @@ export class Tap {
     if (programFd === undefined) return;
     checkSyscall(result, 'ioctl', `set steering program of ${this.name}`);
     libc.ioctl(this.fd, TUNGETIFF, request.address);
-    // If the device is not persistent, it had been deleted, and opening it has just created a new
-    // one.
+    // // A non-persistent device means that the existing device was deleted and this open call
+    // created a new device.
     if ((request.getShort(FLAGS_OFFSET) & IFF_PERSIST) !== 0) return;
     throw new WeaveError('tap-missing', `interface ${this.name} has disappeared`);
   }
 
   /**
-   * Configures the offloads. They are always set explicitly, because a reused device keeps its
-   * previous owner's settings.
+   * Configures the offloads. They are always set explicitly, because a reused device keeps the
+   * settings of the previous process.
    */
   #setOffloads({ offloads = false, segmentation = true, largeUdp = true }: TapOptions): void {
     if (!offloads) {
@@ -227,10 +227,7 @@ function setQueue(name: string): void {
   libc.close(fd);
 }
 
-/**
- * Returns the negated errno. If errno was cleared after the call, it returns −EAGAIN, which is
- * harmless.
- */
+/** Returns the negated errno of the last call, or −EAGAIN if errno has since been cleared. */
 function failure(): number {
   return -(errno() || Errno.EAGAIN);
 }

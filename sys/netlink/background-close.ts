@@ -1,7 +1,7 @@
 /**
- * Closes netfilter netlink sockets on the thread pool. Closing one blocks for an RCU grace period,
- * about 10 ms, if rules were recently replaced. One grace period covers all earlier changes, so
- * sockets are closed one at a time. Source: nft_rcv_nl_event in the kernel.
+ * Closes netfilter netlink sockets on the thread pool. If rules were recently replaced, closing
+ * such a socket blocks for an RCU grace period of about 10 ms. Sockets are closed sequentially,
+ * because only the first close has to wait. Source: nft_rcv_nl_event in the kernel.
  */
 import { declareCFunction } from '../libc.js';
 

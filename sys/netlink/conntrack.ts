@@ -25,7 +25,7 @@ const TUPLE_IP = 1;
 /** Attribute types of a tuple's source address, by address family. */
 const SOURCE = { 4: 1, 6: 3 } as const;
 const FILTER_BY_SOURCE = 1;
-/** The two tuples of a connection. An address may be the source of either one. */
+/** The original and reply tuples of a connection. An address may be the source in either tuple. */
 const DIRECTIONS = [ATTRIBUTE.original, ATTRIBUTE.reply] as const;
 
 type Entry = ReadonlyMap<number, Buffer>;
@@ -49,8 +49,8 @@ export class Conntrack {
         // Parse entries one at a time, because there may be hundreds of thousands.
         for (const { body } of this.#list(address, direction)) {
           const entry = parseAttributes(body.subarray(GENERIC_BYTES));
-          // An unrelated entry means that the dump is unfiltered (always before Linux 5.8), so this
-          // pass covers the whole family.
+          // // An unrelated entry means that the kernel ignored the filter, as it always does
+          // before Linux 5.8. This dump then covers the whole address family.
           if (!DIRECTIONS.some((one) => isIn(addresses, entry, one))) done.add(family);
           else if (this.#delete(body.readUInt8(0), entry)) count += 1;
         }
@@ -70,8 +70,8 @@ export class Conntrack {
       .nest(direction, (tuple) => {
         tuple.nest(TUPLE_IP, (ip) => ip.attribute(SOURCE[family], ipBytes(address)));
       });
-    // Filter only IPv4. Kernels before late 2026 invert the filter for IPv6 and return all the
-    // other connections.
+    // // Use the kernel's filter only for IPv4. For IPv6, kernels before late 2026 invert the
+    // filter and return the connections that do not match.
     if (family === 4) {
       request.nest(ATTRIBUTE.filter, (filter) => filter.attributeU32(direction, FILTER_BY_SOURCE));
     }

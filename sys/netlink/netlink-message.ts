@@ -12,8 +12,8 @@ const ATTRIBUTE_HEADER_BYTES = 4;
 const NLA_F_NESTED = 0x8000;
 const NLA_TYPE_MASK = 0x3fff;
 /**
- * Initial buffer size, which fits nearly all requests. Larger buffers would dominate garbage
- * collection on hosts with many workloads.
+ * Initial size of a request buffer. It fits nearly all requests, and larger buffers would increase
+ * garbage collection on hosts with many workloads.
  */
 const USUAL_REQUEST_BYTES = 512;
 

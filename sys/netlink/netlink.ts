@@ -127,7 +127,8 @@ export class Netlink {
         resolve(count === message.bytes.length);
       });
     });
-    // The real errno belongs to the pool thread and is unavailable here, so report EIO.
+    // // errno is thread-local and the call ran on the thread pool, so report EIO instead of the
+    // real error.
     if (written !== true) throw sysError('netlink', operation, Errno.EIO);
     return checkResponses(this.#readResponses(operation), operation);
   }

@@ -147,7 +147,8 @@ export class NftablesBatch {
       new NetlinkWriter(type, NLM_F_REQUEST).u8(0, 0, 0, NFTABLES);
     const all = [end(MESSAGE_BATCH_BEGIN), ...this.#messages, end(MESSAGE_BATCH_END)];
     socket.send(Buffer.concat(all.map((writer, index) => writer.finish(index + 1))));
-    // The kernel has processed the batch when `send` returns, and responds only to errors.
+    // // The kernel has already processed the batch when `send` returns. It sends a response only
+    // if there was an error.
     let error = 0;
     for (let received = socket.receive(); received !== 'nothing'; received = socket.receive()) {
       if (received === 'lost') {

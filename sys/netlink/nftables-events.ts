@@ -16,7 +16,7 @@ import { NFGENMSG_BYTES, NFTABLES, TABLE_NAME } from './nftables-attributes.js';
 const GROUP = 7;
 const MESSAGE_NEW_GENERATION = (NFTABLES << 8) | 15;
 const MESSAGE_GET_GENERATION = (NFTABLES << 8) | 16;
-/** The only attribute that is needed is the table name, which every change event has. */
+/** The attributes to parse from each event. Only the table name is needed. */
 const WANTED: ReadonlySet<number> = new Set([TABLE_NAME]);
 
 export interface TableChange {
@@ -27,7 +27,10 @@ export interface TableChange {
   readonly port: number;
 }
 
-/** Maximum duration of one wait. It is limited because process exit waits for the thread pool. */
+/**
+ * Maximum duration of one wait for events. A pending wait occupies the thread pool and would delay
+ * process exit.
+ */
 const WAIT_MS = 10_000;
 
 /** Extracts the table changes from a datagram. Throws a DecodeError if it is malformed. */

@@ -75,8 +75,8 @@ export function fingerprintTable(family: number, table: string): string {
       netlink
         .dump(request, `list table ${table}`)
         .map(({ body }) => body.subarray(NFGENMSG_BYTES))
-        // Older kernels ignore the table filter and dump all tables, so check the table name, which
-        // is the first attribute.
+        // // Older kernels ignore the table filter and dump all tables, so compare the table name
+        // here. The name is the first attribute.
         .filter((body) => name.equals(body.subarray(4, 4 + name.length)))
     );
   };
@@ -112,8 +112,8 @@ const permanentElements = (elements: Buffer): Buffer[] =>
   );
 
 /**
- * Returns the rules of a chain in order. Unlike `nft list chain`, it does not fetch set elements,
- * of which there may be hundreds of thousands.
+ * Returns the rules of a chain in order. Unlike `nft list chain`, this does not fetch set elements,
+ * because a set may have hundreds of thousands.
  */
 export function readRules(family: number, table: string, chain: string): ListedRule[] {
   const rules = dump(() =>

@@ -26,8 +26,8 @@ const TYPE_POLICY = 1;
 const VERDICT_CODE = 1;
 const DROP = 0;
 /**
- * Maximum number of datagrams per `read`. A workload could otherwise block the reader by flooding
- * packets that look like probes.
+ * Maximum number of datagrams per `read`. Without a limit, a workload could block the reader by
+ * flooding packets that match the trace rule.
  */
 const MAX_READS = 1_000;
 

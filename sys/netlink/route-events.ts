@@ -70,9 +70,9 @@ export class RouteEvents {
 }
 
 /**
- * Returns whether an event could affect how this host reaches its peers. Bridge ports, which come
- * and go with containers, are ignored. So are veth devices that are down, because a port has no
- * bridge while it is being created or deleted.
+ * Returns whether an event could affect how this host reaches its peers. Events for bridge ports
+ * are ignored, because ports come and go with containers. Events for veth devices that are down are
+ * ignored too, because these are usually ports being created or deleted.
  */
 function isRelevant({ type, body }: { readonly type: number; readonly body: Buffer }): boolean {
   if (RTM_RULES.includes(type)) return true;
@@ -94,7 +94,7 @@ function isRelevant({ type, body }: { readonly type: number; readonly body: Buff
 
 /**
  * Returns whether a global IPv6 address was added or removed. Link-local addresses are ignored,
- * because every bridge port gets one.
+ * because every new bridge port gets such an address.
  */
 function isGlobalAddressChange(type: number, body: Buffer): boolean {
   if (body.readUInt8(3) !== RT_SCOPE_UNIVERSE) return false;

@@ -122,8 +122,8 @@ export interface Link {
   /** Whether the link has carrier. For a TAP device, this means that a process has it open. */
   readonly hasCarrier: boolean;
   /**
-   * Whether the link is operationally up. This lags behind the carrier, and a bridge forwards only
-   * once it is set.
+   * Whether the link is operationally up (IFF_RUNNING). This flag is set shortly after the carrier
+   * comes up, and a bridge does not forward frames on the port until then.
    */
   readonly isRunning: boolean;
   readonly mtu: number;
@@ -277,24 +277,24 @@ export class RouteNetlink {
    * Creates a veth pair, with the peer placed directly in its target namespace.
    * @throws {SysError} `EEXIST` if a name is in use.
    */
-  addVeth(plan: VethSpec): void {
+  addVeth(spec: VethSpec): void {
     const writer = linkWriter(RTM_NEWLINK, CREATE, 0)
-      .attributeText(IFLA.name, plan.name)
-      .attributeU32(IFLA.mtu, plan.mtu)
-      .attributeU32(IFLA.master, plan.master)
+      .attributeText(IFLA.name, spec.name)
+      .attributeU32(IFLA.mtu, spec.mtu)
+      .attributeU32(IFLA.master, spec.master)
       .nest(IFLA.linkInfo, (info) =>
         info.attributeText(IFLA_INFO_KIND, 'veth').nest(IFLA_INFO_DATA, (data) =>
           data.nest(VETH_INFO_PEER, (peer) => {
             peer
               .bytes(new Uint8Array(LINK_BODY_BYTES))
-              .attributeText(IFLA.name, plan.peerName)
-              .attributeU32(IFLA.mtu, plan.mtu)
-              .attributeU32(IFLA.netnsFd, plan.peerNetnsFd);
-            if (plan.peerMac !== null) peer.attribute(IFLA.address, macBytes(plan.peerMac));
+              .attributeText(IFLA.name, spec.peerName)
+              .attributeU32(IFLA.mtu, spec.mtu)
+              .attributeU32(IFLA.netnsFd, spec.peerNetnsFd);
+            if (spec.peerMac !== null) peer.attribute(IFLA.address, macBytes(spec.peerMac));
           }),
         ),
       );
-    this.#socket.request(writer, `add ${plan.name} with ${plan.peerName}`);
+    this.#socket.request(writer, `add ${spec.name} with ${spec.peerName}`);
   }
 
   /**
@@ -425,8 +425,8 @@ export class RouteNetlink {
 
   /**
    * Makes the kernel send a gratuitous ARP for each of an interface's IPv4 addresses, by setting
-   * its MAC address to the current value. The interface must have `arp_notify` enabled. This avoids
-   * a packet socket, which takes milliseconds to close.
+   * its MAC address to the current value. The interface must have `arp_notify` enabled. This method
+   * avoids opening a packet socket, because closing such a socket takes milliseconds.
    */
   announce({ index, mac }: Link): void {
     this.setMac(index, mac);
@@ -448,8 +448,9 @@ export class RouteNetlink {
   }
 
   /**
-   * Deletes all interfaces in a group. This is almost as fast as deleting one, because the kernel
-   * waits for a single RCU grace period. The client must not be used until the promise settles.
+   * Deletes all interfaces in a group. This is almost as fast as deleting a single interface,
+   * because the kernel waits for only one RCU grace period. The client must not be used until the
+   * promise settles.
    * @throws {SysError} `ENODEV` if the group is empty.
    */
   async deleteGroup(group: number): Promise<void> {
@@ -520,8 +521,8 @@ export class RouteNetlink {
    * @throws {SysError} `ENETUNREACH` or a similar error if there is no route.
    */
   deviceTo(address: Ip): number {
-    const question = routeLookupRequest(RTM_GETROUTE, CHANGE, address);
-    const [response] = this.#socket.request(question, `find route to ${address}`);
+    const lookup = routeLookupRequest(RTM_GETROUTE, CHANGE, address);
+    const [response] = this.#socket.request(lookup, `find route to ${address}`);
     return parseOutputInterface((response as NetlinkMessage).body);
   }
 

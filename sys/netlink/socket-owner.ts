@@ -5,7 +5,8 @@
  *
  *   request   0 family u8 · 1 protocol u8 · 2 extensions u8 · 4 states u32 · 8 socket ID
  *   response  0 family u8 · 1 state u8 · 4 socket ID · 64 user u32 · 68 inode u32
- *   ID        0 local port · 2 remote port · 4 local address · 20 remote address · 36 device · 40 cookie
+ *   ID        0 local port · 2 remote port · 4 local address · 20 remote address ·
+ *             36 device · 40 cookie
  */
 import { isIPv4 } from 'node:net';
 import { Errno } from '../libc.js';
@@ -35,15 +36,15 @@ export interface TcpEndpoint {
  * would report root as its owner.
  */
 export function ownerOfTcpSocket(local: TcpEndpoint, remote: TcpEndpoint): number | null {
-  const [own, far] = [addressBytes(local.address), addressBytes(remote.address)];
+  const [localBytes, remoteBytes] = [addressBytes(local.address), addressBytes(remote.address)];
   const id = Buffer.alloc(ID_BYTES);
   id.writeUInt16BE(local.port, 0);
   id.writeUInt16BE(remote.port, 2);
-  own.copy(id, 4);
-  far.copy(id, 20);
+  localBytes.copy(id, 4);
+  remoteBytes.copy(id, 20);
   // INET_DIAG_NOCOOKIE matches any socket cookie.
   id.fill(0xff, COOKIE_AT);
-  const family = own.length === 4 ? AF_INET : AF_INET6;
+  const family = localBytes.length === 4 ? AF_INET : AF_INET6;
   const request = new NetlinkWriter(SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_ACK)
     .u8(family, IPPROTO_TCP, 0, 0)
     .u32(ALL_STATES)

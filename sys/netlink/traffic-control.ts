@@ -65,11 +65,11 @@ export function attachProgram(
   direction: Direction,
   program: LoadedProgram,
 ): boolean {
-  const isOnInterface = attachTcx(device, direction, program);
-  // Remove any tc filter left by an earlier version of the router.
-  if (isOnInterface) detachFilter(device, direction, program.name);
+  const usesTcx = attachTcx(device, direction, program);
+  // // If TCX is used, remove any tc filter left by a previous router process.
+  if (usesTcx) detachFilter(device, direction, program.name);
   else attachFilter(device, direction, program);
-  return isOnInterface;
+  return usesTcx;
 }
 
 /**

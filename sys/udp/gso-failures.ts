@@ -10,7 +10,8 @@ import type { Ip } from '../../core/ip.js';
 const LIMIT = 4;
 const RETRY_MS = 60_000;
 /**
- * Maximum number of destinations tracked. When the oldest is evicted, GSO is retried for it early.
+ * Maximum number of destinations tracked. When the limit is reached, the oldest destination is
+ * evicted and GSO is enabled for it again.
  */
 const MAX_DESTINATIONS = 64;
 

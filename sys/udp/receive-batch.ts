@@ -41,8 +41,8 @@ export type DatagramHandler = (
 ) => void;
 
 /**
- * Processes a GRO batch before its datagrams are dispatched individually. Returns one mark per
- * datagram.
+ * Processes a GRO batch before its datagrams are dispatched individually. Returns one value per
+ * datagram, which is passed to the `DatagramHandler` as `mark`.
  */
 export type GroBatchHandler = (
   buffer: Uint8Array,
@@ -76,8 +76,8 @@ export class ReceiveBatch {
 
   /**
    * Receives up to one message per slot and dispatches each datagram. Returns the number of
-   * messages, which is less than the slot count if the socket is drained. On failure, it returns a
-   * negative errno other than −EAGAIN or −EINTR.
+   * messages. Fewer messages than slots means that the socket is drained. Returns a negative errno
+   * on failure, but treats EAGAIN and EINTR as zero messages.
    */
   receive(onDatagram: DatagramHandler, onGroup: GroBatchHandler | null = null): number {
     const count = libc.recvmmsg(this.#fd, this.#memory.address, this.#slots, MSG_DONTWAIT, 0);

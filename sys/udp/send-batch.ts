@@ -35,7 +35,10 @@ const MAX_SEGMENTS = 64;
 const CONTROL = 32;
 const PIECES = 96;
 const METADATA_BYTES = PIECES + 16 * MAX_SEGMENTS;
-/** Number of recently queued messages to search for one that a new datagram can be appended to. */
+/**
+ * Number of recently queued messages to search when appending a datagram to an existing GSO
+ * message.
+ */
 const LOOK_BACK = 16;
 const MAX_MESSAGE_BYTES = 65507;
 /** How long to wait for space in a full socket buffer before dropping datagrams. */
@@ -50,7 +53,8 @@ export interface SendCounters {
   messages: number;
   failures: number;
   /**
-   * Number of GSO messages that failed, but whose datagrams all succeeded when sent individually.
+   * Number of GSO messages that the kernel rejected even though it accepted the same datagrams
+   * individually.
    */
   groupRefusals: number;
 }
@@ -72,10 +76,10 @@ export class SendBatch {
   readonly #address: Float64Array;
   readonly #bytes: Int32Array;
   #count = 0;
-  #grouping: boolean;
-  /** Tags for which GSO is disabled. BOUNDED by the caller. */
-  readonly #single = new Set<number>();
-  readonly #refusedGroups = new GsoFailureTracker();
+  #isGsoEnabled: boolean;
+  /** Tags (connection IDs) for which GSO is disabled. BOUNDED by the number of connections. */
+  readonly #gsoDisabledTags = new Set<number>();
+  readonly #gsoFailures = new GsoFailureTracker();
   readonly #nowMs: () => number;
 
   /**
@@ -87,9 +91,9 @@ export class SendBatch {
     this.#nowMs = nowMs;
     this.#fd = fd;
     this.#limit = limit;
-    this.#grouping = grouping;
-    // Reserve extra slots for one batch that has to be queued without GSO, plus one for resending
-    // the datagrams of a failed GSO message.
+    this.#isGsoEnabled = grouping;
+    // // Reserve extra slots: MAX_SEGMENTS for a batch that must be queued without GSO, and one for
+    // resending the datagrams of a failed GSO message.
     const slots = limit + MAX_SEGMENTS + 1;
     this.#memory = new Memory(slots * (HEADER_BYTES + METADATA_BYTES));
     this.#metadataOffset = slots * HEADER_BYTES;
@@ -107,13 +111,13 @@ export class SendBatch {
 
   /** Disables GSO for all subsequent datagrams. */
   disableGso(): void {
-    this.#grouping = false;
+    this.#isGsoEnabled = false;
   }
 
   /** Disables or re-enables GSO for datagrams with the given tag. */
-  setGsoDisabled(tag: number, isSingle: boolean): void {
-    if (isSingle) this.#single.add(tag);
-    else this.#single.delete(tag);
+  setGsoDisabled(tag: number, isDisabled: boolean): void {
+    if (isDisabled) this.#gsoDisabledTags.add(tag);
+    else this.#gsoDisabledTags.delete(tag);
   }
 
   /** Number of messages waiting for `flush`. */
@@ -133,9 +137,9 @@ export class SendBatch {
    */
   add(address: number, bytes: number, segmentBytes: number, path: UnderlayPath, tag: number): void {
     const grouping =
-      this.#grouping &&
-      !(this.#single.size > 0 && this.#single.has(tag)) &&
-      !(this.#refusedGroups.any && this.#refusedGroups.has(path.remote.ip, this.#nowMs()));
+      this.#isGsoEnabled &&
+      !(this.#gsoDisabledTags.size > 0 && this.#gsoDisabledTags.has(tag)) &&
+      !(this.#gsoFailures.any && this.#gsoFailures.has(path.remote.ip, this.#nowMs()));
     if (bytes > segmentBytes) {
       this.counters.datagrams += Math.ceil(bytes / segmentBytes);
       const step = grouping ? bytes : segmentBytes;
@@ -210,7 +214,7 @@ export class SendBatch {
         continue;
       }
       // The first remaining message failed. Handle it, then continue with the rest.
-      if (this.#isGroup(done)) this.#disableUdpGso(done, onFailure);
+      if (this.#isGsoMessage(done)) this.#resendIndividually(done, onFailure);
       else this.#fail(done, -sent, onFailure);
       done++;
     }
@@ -232,7 +236,7 @@ export class SendBatch {
     );
   }
 
-  #isGroup(slot: number): boolean {
+  #isGsoMessage(slot: number): boolean {
     return (this.#totalBytes[slot] as number) > (this.#segmentBytes[slot] as number);
   }
 
@@ -258,7 +262,7 @@ export class SendBatch {
     const addressBytes = memory.setSocketAddress(metadata, remote);
     let control = metadata + CONTROL;
     if (source !== null) control += this.#writeSource(control, source);
-    if (this.#isGroup(slot)) {
+    if (this.#isGsoMessage(slot)) {
       memory.setWord(control, CMSG_HEADER_BYTES + 2);
       memory.setInt(control + 8, SOL_UDP);
       memory.setInt(control + 12, UDP_SEGMENT);
@@ -320,7 +324,7 @@ export class SendBatch {
    * The error for the whole message is ambiguous: kernels report an oversized segment as EINVAL or
    * EMSGSIZE, and a path without GSO support as EIO.
    */
-  #disableUdpGso(group: number, onFailure: SendFailureHandler): void {
+  #resendIndividually(group: number, onFailure: SendFailureHandler): void {
     const segment = this.#segmentBytes[group] as number;
     const slot = this.#limit + MAX_SEGMENTS;
     this.#tag[slot] = this.#tag[group] as number;
@@ -341,7 +345,7 @@ export class SendBatch {
     }
     if (refused > 0) return;
     this.counters.groupRefusals++;
-    this.#refusedGroups.record((this.#paths[group] as UnderlayPath).remote.ip, this.#nowMs());
+    this.#gsoFailures.record((this.#paths[group] as UnderlayPath).remote.ip, this.#nowMs());
   }
 
   #fail(slot: number, errorNumber: number, onFailure: SendFailureHandler): void {

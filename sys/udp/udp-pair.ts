@@ -146,8 +146,8 @@ function openSocket(
   setIntOption(fd, level, mtuDiscover, discovery);
   const receiveBytes = options.bufferBytes ?? RECEIVE_BUFFER_BYTES;
   const sendBytes = options.bufferBytes ?? SEND_BUFFER_BYTES;
-  // The FORCE options can exceed the system limit but need CAP_NET_ADMIN. Fall back to the capped
-  // options.
+  // // The FORCE options can exceed the system's buffer size limit, but need CAP_NET_ADMIN. Without
+  // it, fall back to SO_RCVBUF and SO_SNDBUF.
   if (!trySetIntOption(fd, SOL_SOCKET, SO_RCVBUFFORCE, receiveBytes)) {
     trySetIntOption(fd, SOL_SOCKET, SO_RCVBUF, receiveBytes);
   }

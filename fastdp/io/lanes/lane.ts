@@ -1,5 +1,5 @@
 /**
- * Presents a lane (an additional data plane thread) to the mesh as an extra overlay on each
+ * Presents a lane (an additional data plane thread) to the mesh as an extra transport on each
  * encrypted connection.
  */
 
@@ -20,20 +20,21 @@ const MAX_PORT = 65_535;
 interface LaneLink {
   readonly peer: PeerName;
   /** Whether the local end considers the link up. */
-  isUpHere: boolean;
+  isUpLocally: boolean;
   /**
-   * Whether the peer reports the link as up. If only the peer's port is blocked, its probes still
-   * arrive here.
+   * Whether the peer reports the link as up. The local state is not enough, because a firewall may
+   * block only one direction.
    */
-  isUpThere: boolean;
+  isUpRemotely: boolean;
   /**
-   * Whether the path MTU is known. Using the link earlier would make workloads lower their packet
-   * size.
+   * Whether the path MTU is known. Using the link before then would make workloads lower their
+   * packet size.
    */
   hasMtu: boolean;
 }
 
-const works = (link: LaneLink): boolean => link.isUpHere && link.isUpThere && link.hasMtu;
+const isLinkUsable = (link: LaneLink): boolean =>
+  link.isUpLocally && link.isUpRemotely && link.hasMtu;
 
 export class Lane implements Overlay {
   readonly name: string;
@@ -47,7 +48,7 @@ export class Lane implements Overlay {
   readonly #links = new Map<number, LaneLink>();
   /** Peers that are reachable without a relay. */
   #direct: ReadonlyMap<PeerName, PeerName> = new Map();
-  /** Peers whose flows the eBPF program currently steers into this lane. */
+  /** Peers whose flows the eBPF program currently steers to this thread. */
   #steered: ReadonlySet<PeerName> = new Set();
   /** The reason the lane stopped, or null while it is running. */
   #stopReason: string | null = null;
@@ -64,16 +65,16 @@ export class Lane implements Overlay {
   prepare(peering: OverlayPeering): void {
     const { connId, remotePeer: peer, remotePort, alternativeEndpoints: others = [] } = peering;
     const port = remotePort === null ? null : lanePort(remotePort, this.#number);
-    const fault =
+    const failureReason =
       (port ?? 0) > MAX_PORT
-        ? "the peer's UDP port for this lane would exceed 65535"
+        ? "the peer's UDP port for this data plane thread would exceed 65535"
         : this.#stopReason;
-    if (fault !== null) {
+    if (failureReason !== null) {
       peering.sessionKey?.fill(0);
-      this.#fail(connId, fault);
+      this.#fail(connId, failureReason);
       return;
     }
-    this.#links.set(connId, { peer, isUpHere: false, isUpThere: false, hasMtu: false });
+    this.#links.set(connId, { peer, isUpLocally: false, isUpRemotely: false, hasMtu: false });
     const moved = others.map(({ ip, port }) => ({ ip, port: lanePort(port, this.#number) }));
     const usable = moved.filter(({ port }) => port <= MAX_PORT);
     this.#plane.prepare({ ...peering, remotePort: port, alternativeEndpoints: usable });
@@ -85,7 +86,7 @@ export class Lane implements Overlay {
   }
 
   handleControl(connId: number, subTag: number, data: Uint8Array): void {
-    if (subTag === ControlTag.laneState) this.#change(connId, { isUpThere: data[0] === 1 });
+    if (subTag === ControlTag.laneState) this.#change(connId, { isUpRemotely: data[0] === 1 });
     else this.#plane.handleControl(connId, subTag, data);
   }
 
@@ -122,12 +123,12 @@ export class Lane implements Overlay {
   }
 
   /**
-   * Stops the lane permanently. Connections continue without it, and rekeying no longer waits for
-   * it.
+   * Stops this lane (an additional data plane thread) permanently. Connections and rekeying
+   * continue without it.
    */
-  end(fault: string): void {
-    this.#stopReason = fault;
-    for (const connId of [...this.#links.keys()]) this.#fail(connId, fault);
+  end(failureReason: string): void {
+    this.#stopReason = failureReason;
+    for (const connId of [...this.#links.keys()]) this.#fail(connId, failureReason);
     void this.#plane.close();
   }
 
@@ -137,19 +138,20 @@ export class Lane implements Overlay {
   }
 
   #sendLaneState(connId: number, isUp: boolean): void {
-    if ((this.#links.get(connId)?.isUpHere ?? isUp) === isUp) return;
+    if ((this.#links.get(connId)?.isUpLocally ?? isUp) === isUp) return;
     const data = Uint8Array.of(isUp ? 1 : 0);
     this.onEvent({ type: 'control', connId, subTag: ControlTag.laneState, data });
   }
 
   #handleEvent(event: OverlayEvent): void {
-    // The observed address of a lane's port is not useful to other peers.
+    // // Ignore the public address observed for this thread's UDP port, because other peers have no
+    // use for it.
     if (event.type === 'seen') return;
     if (event.type === 'failed') this.#sendLaneState(event.connId, false);
     if (event.type === 'established' || event.type === 'held') {
-      const isUpHere = event.type === 'established';
-      this.#sendLaneState(event.connId, isUpHere);
-      this.#change(event.connId, { isUpHere });
+      const isUpLocally = event.type === 'established';
+      this.#sendLaneState(event.connId, isUpLocally);
+      this.#change(event.connId, { isUpLocally });
     }
     if (event.type === 'attributes') this.#change(event.connId, { hasMtu: true });
     if (event.type !== 'established') this.onEvent(event);
@@ -158,15 +160,19 @@ export class Lane implements Overlay {
   #change(connId: number, update: Partial<LaneLink>): void {
     const link = this.#links.get(connId);
     if (link === undefined) return;
-    const worked = works(link);
-    if (works(Object.assign(link, update)) === worked) return;
+    const wasUsable = isLinkUsable(link);
+    if (isLinkUsable(Object.assign(link, update)) === wasUsable) return;
     this.#steer();
-    if (!worked) {
+    if (!wasUsable) {
       this.onEvent({ type: 'established', connId });
       return;
     }
-    if (link.isUpHere)
-      this.onEvent({ type: 'held', connId, reason: 'the peer stopped using this lane' });
+    if (link.isUpLocally)
+      this.onEvent({
+        type: 'held',
+        connId,
+        reason: 'the peer stopped using this data plane thread',
+      });
     // Probe the connection's other links now, so that a complete path failure is detected on all of
     // them together.
     this.onEvent({ type: 'path-in-doubt', connId });
@@ -176,7 +182,7 @@ export class Lane implements Overlay {
     // As in the data plane, the newest link to a peer replaces any older link.
     const newest = new Map([...this.#links.values()].map((link) => [link.peer, link]));
     const usable = [...newest.values()].filter(
-      (link) => works(link) && this.#direct.has(link.peer),
+      (link) => isLinkUsable(link) && this.#direct.has(link.peer),
     );
     const [before, now] = [this.#steered, new Set(usable.map(({ peer }) => peer))];
     this.#steered = now;

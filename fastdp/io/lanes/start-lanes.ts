@@ -1,7 +1,7 @@
 /**
- * Starts the lanes, which run alongside the primary data plane. The kernel numbers TAP queues in
- * the order they are opened, and renumbers them when one closes. Lanes therefore open their queues
- * sequentially and all stop together.
+ * Starts the lanes, which are additional data plane threads that run alongside the primary thread.
+ * The kernel numbers TAP queues in the order they are opened, and renumbers them when a queue
+ * closes. Lanes therefore open their queues sequentially and all stop together.
  */
 import { availableParallelism } from 'node:os';
 import { errorText } from '../../../core/errors.js';
@@ -14,8 +14,8 @@ import type { QueueSteering } from '../steering.js';
 import { Lane } from './lane.js';
 
 /**
- * Returns the default number of lanes for this host's CPU count. Each lane costs about 18 MB and
- * competes with workloads for CPU.
+ * Returns the default number of lanes (additional data plane threads) for this host's CPU count.
+ * Each lane uses about 18 MB and competes with workloads for CPU.
  */
 export function defaultLaneCount(): number {
   const cores = availableParallelism();
@@ -31,32 +31,38 @@ export interface LanesDeps {
   readonly steering: QueueSteering;
   readonly log: Logger;
   /**
-   * Called with the number of running lanes and the reason when fewer are running than requested.
+   * Called when fewer lanes (additional data plane threads) are running than requested. Receives
+   * the number still running and the cause.
    */
   readonly onFault: (running: number, reason: string) => void;
 }
 
 /**
- * Starts up to `count` lanes and returns the lanes that started. Rejects if the primary data plane
- * fails to start.
+ * Starts up to `count` lanes (additional data plane threads) and returns the lanes that started.
+ * Rejects if the primary data plane fails to start.
  */
 export async function startLanes(
   count: number,
   options: SleeveOptions,
   { starting, steering, log, onFault }: LanesDeps,
 ): Promise<readonly Lane[]> {
-  // All threads load concurrently. Offloads are per-device settings, so lanes must match the
-  // primary data plane.
+  // // All threads load concurrently. Offloads are per-device settings, so every thread must use
+  // the same offloads as the primary thread.
   let previous: Promise<unknown> = starting.then(({ failedOffloads: [failed] }) => {
     if (failed !== undefined)
       throw new Error(
-        `the ${failed} offload failed its self-test; add it to --disable to use lanes`,
+        `the ${failed} offload failed its self-test; add it to --disable to use additional data plane threads`,
       );
   });
   const starts = Array.from({ length: count }, (_, index) => {
     const lane = index + 1;
-    const own = { ...options, lane, port: lanePort(options.port, lane), offloadsTested: true };
-    const start = SleeveOverlay.start(own, { log, openAfter: previous.then(() => {}) });
+    const laneOptions = {
+      ...options,
+      lane,
+      port: lanePort(options.port, lane),
+      offloadsTested: true,
+    };
+    const start = SleeveOverlay.start(laneOptions, { log, openAfter: previous.then(() => {}) });
     previous = start;
     return start;
   });
@@ -72,7 +78,7 @@ export async function startLanes(
       if (event.type === 'tap-opened') planes[index + 1]?.reopenTap();
       if (event.type !== 'loop-ended') return;
       for (const lane of lanes) lane.end(event.text);
-      onFault(0, `a lane has stopped: ${event.text}`);
+      onFault(0, `an additional data plane thread has stopped: ${event.text}`);
     };
   }
   first.lanes = planes;

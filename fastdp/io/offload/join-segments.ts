@@ -35,7 +35,10 @@ export const MAX_COALESCED_SEGMENTS = 64;
 /** Combined size of the Ethernet header, the IPv6 header and the longest TCP header. */
 const MAX_HEADER_BYTES = 14 + 40 + 60;
 
-/** A coalesced frame, ready to be written. It is valid only during the call that receives it. */
+/**
+ * A coalesced frame, ready to be written. The object is reused, so the sink must not keep a
+ * reference to it.
+ */
 export interface CoalescedFrame {
   /** The vnet header, followed by the frame's Ethernet, IP and transport headers. */
   readonly header: Uint8Array;
@@ -287,17 +290,19 @@ export class SegmentCoalescer {
   #isChecksumValid(at: number, frameBytes: number, mayBePartial: boolean): boolean {
     const view = this.#view;
     if (!this.#isIpv6) {
-      // Verify the IPv4 header checksum here, because the coalesced frame gets a newly computed
-      // one.
-      const own = view.getUint16(at + 16) + view.getUint16(at + 18) + view.getUint16(at + 24);
-      if (foldSum(this.#ipSum + own) !== 0xffff) return false;
+      // // Verify the IPv4 header checksum here, because coalescing recomputes the checksum and
+      // would hide any corruption.
+      const perSegmentSum =
+        view.getUint16(at + 16) + view.getUint16(at + 18) + view.getUint16(at + 24);
+      if (foldSum(this.#ipSum + perSegmentSum) !== 0xffff) return false;
     }
     const start = at + this.#start;
     const bytes = frameBytes - this.#start;
     const pseudo = this.#flowSum + bytes;
     const checksum = view.getUint16(start + this.#transport.checksumField);
     if (mayBePartial && checksum === foldSum(pseudo)) return true;
-    // Do not coalesce UDP datagrams that have no checksum, since that would add one.
+    // // Do not coalesce UDP datagrams that have no checksum, because coalescing would add a
+    // checksum.
     if (checksum === 0 && this.#transport === UDP) return false;
     return foldSum(pseudo + sumWords(view, start, bytes)) === 0xffff;
   }

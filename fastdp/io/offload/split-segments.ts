@@ -25,13 +25,13 @@ import {
 export type FrameSink = (buffer: Uint8Array, offset: number, frameBytes: number) => boolean;
 
 /**
- * Receives a GSO frame, which is valid only during the call. Returns the cost in frames, or 0 to
- * have the frame segmented.
+ * Receives a GSO frame, which is valid only during the call. Returns the number of frames to charge
+ * against the burst limit, or 0 if the caller must segment the frame.
  */
 export type GsoFrameSink = (frame: GsoFrame) => number;
 
 export class FrameSplitter {
-  readonly #large = new GsoFrame();
+  readonly #gsoFrame = new GsoFrame();
   readonly #partialChecksum = new PartialChecksum();
 
   /**
@@ -44,14 +44,14 @@ export class FrameSplitter {
     view: DataView,
     bytes: number,
     sink: FrameSink,
-    onLarge?: GsoFrameSink,
+    onGsoFrame?: GsoFrameSink,
   ): number {
     const frameBytes = bytes - VNET_HEADER_BYTES;
     if (frameBytes < 14) return -1;
     const gsoType = view.getUint8(VnetField.gsoType) & ~GSO_ECN;
     if (gsoType !== GSO_NONE) {
       if (!this.#describe(buffer, view, gsoType, frameBytes)) return -1;
-      return onLarge?.(this.#large) || this.#segment(view, sink);
+      return onGsoFrame?.(this.#gsoFrame) || this.#segment(view, sink);
     }
     if ((view.getUint8(VnetField.flags) & NEEDS_CHECKSUM) !== 0) {
       if (!this.#checkPartialChecksum(buffer, view, frameBytes)) return -1;
@@ -67,24 +67,33 @@ export class FrameSplitter {
     const ip = networkOffset(view, at, frameBytes);
     const start = view.getUint16(VnetField.checksumStart, true);
     const segmentBytes = view.getUint16(VnetField.gsoSize, true);
-    return this.#large.describe(buffer, view, at, frameBytes, transport, ip, start, segmentBytes);
+    return this.#gsoFrame.describe(
+      buffer,
+      view,
+      at,
+      frameBytes,
+      transport,
+      ip,
+      start,
+      segmentBytes,
+    );
   }
 
   #segment(view: DataView, sink: FrameSink): number {
-    const large = this.#large;
-    const { buffer, headerBytes, count } = large;
+    const gsoFrame = this.#gsoFrame;
+    const { buffer, headerBytes, count } = gsoFrame;
     for (let index = 0; index < count; index++) {
-      const payload = large.payloadBytesOf(index);
-      const start = large.payloadOffsetOf(index) - headerBytes;
-      large.writeHeader(view, start, index, payload);
+      const payload = gsoFrame.payloadBytesOf(index);
+      const start = gsoFrame.payloadOffsetOf(index) - headerBytes;
+      gsoFrame.writeHeader(view, start, index, payload);
       if (!sink(buffer, start, headerBytes + payload)) return index + 1;
     }
     return count;
   }
 
   /**
-   * Validates a partial checksum and completes it if later stages would not detect it. Returns
-   * false if its offsets are out of bounds.
+   * Validates the offsets of a partial checksum, and returns false if they are out of bounds.
+   * Completes the checksum if later stages would not recognise it as partial.
    */
   #checkPartialChecksum(buffer: Uint8Array, view: DataView, frameBytes: number): boolean {
     const start = view.getUint16(VnetField.checksumStart, true);

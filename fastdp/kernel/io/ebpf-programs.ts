@@ -1,7 +1,6 @@
 /**
  * The eBPF programs of the kernel fast path. The VXLAN device is the bridge port, and the programs
  * redirect frames to and from the router's TAP device:
- *
  *   bridge ── VXLAN device ── `out`: known address ─────────────▶ UDP
  *                  ▲   ▲        └──── anything else ──▶ TAP ──▶ router
  *                  │   └─ `in`: known sender and address ◀────── UDP
@@ -98,7 +97,7 @@ const LONGEST_HEADERS = 18 + 40 + 60;
  * Assembles the egress program, which handles frames leaving the bridge. `tap` is the TAP device's
  * interface index.
  */
-export function buildEgressProgram(maps: MapFds, tap: number): Uint8Array {
+export function buildEgressProgram(maps: MapFds, tapIfindex: number): Uint8Array {
   const code = new BpfAssembler().copy(CONTEXT, 1);
   loadAddresses(code, Stack.source, 6, 'drop');
   code.storeConstant(2, 10, Stack.source + 6, 0);
@@ -121,12 +120,13 @@ export function buildEgressProgram(maps: MapFds, tap: number): Uint8Array {
   code.set(1, VXLAN_PRIORITY).store(4, CONTEXT, Packet.priority, 1);
   count(code, maps.traffic, TRAFFIC_MAP_LAYOUT.sent);
   code.label('pass').set(0, Verdict.pass).exit();
-  // Drop frames with an all-zero destination, which the router would mistake for a punt header.
+  // // Drop frames with an all-zero destination MAC address, because the router would mistake them
+  // for punted frames.
   code
     .label('router')
     .load(8, 1, 10, Stack.source)
     .jumpIf(1, '==', 0, 'drop')
-    .set(1, tap)
+    .set(1, tapIfindex)
     .set(2, 0)
     .call(Helper.redirect)
     .exit()
@@ -157,12 +157,13 @@ function getTunnelKey(code: BpfAssembler, bytes: number, flags: number): void {
 }
 
 /**
- * Emits code that stores the sender's IP address and VNI on the stack, as a key for the `pairs`
- * map.
+ * Emits code that stores the sender's IP address and VNI on the stack, as a key for the map of
+ * allowed senders (`pairs`).
  */
 function findSender(code: BpfAssembler): void {
   const remote = Stack.tunnelKey + TUNNEL_KEY.remote;
-  // Try the current struct size first, because the kernel is slower with the older layout.
+  // // Try the current size of `struct bpf_tunnel_key` first, because the kernel is slower with the
+  // older layout.
   getTunnelKey(code, TUNNEL_KEY.bytes, 0);
   code.jumpIf(0, '==', 0, 'over IPv4').jumpIf(0, '==', -Errno.EPROTO, 'over IPv6');
   getTunnelKey(code, TUNNEL_KEY.oldBytes, 0);
@@ -247,7 +248,7 @@ function checkSize(code: BpfAssembler): void {
     .copy(1, 7)
     .addConstant(1, LONGEST_HEADERS)
     .jumpIfRegister(1, '<=', 8, 'fits');
-  // The segment is close to the limit, so compute the exact header length.
+  // // The segment size is close to the MTU, so compute the exact header length.
   findTransport(code, 'large', 'router');
   code
     .add(7, 2)
@@ -278,7 +279,7 @@ function checkSize(code: BpfAssembler): void {
  * Assembles the ingress program, which handles frames received over VXLAN or injected by the
  * router.
  */
-export function buildIngressProgram(maps: MapFds, tap: number): Uint8Array {
+export function buildIngressProgram(maps: MapFds, tapIfindex: number): Uint8Array {
   const code = new BpfAssembler().copy(CONTEXT, 1);
   findSender(code);
   loadAddresses(code, Stack.destination, 12, 'malformed');
@@ -286,7 +287,8 @@ export function buildIngressProgram(maps: MapFds, tap: number): Uint8Array {
     .storeConstant(2, 10, Stack.source + 6, 0)
     .load(8, 1, 10, Stack.source)
     .jumpIf(1, '==', 0, 'heartbeat');
-  // Check the cached sender for this VNI first, and fall back to a hash lookup in `pairs`.
+  // // Check the cached sender for this VNI first. On a miss, search the hash map of allowed
+  // senders.
   code
     .load(4, 7, 10, Stack.pair + PAIRS_MAP_LAYOUT.vni)
     .and(7, SHORT_ID_COUNT - 1)
@@ -317,7 +319,7 @@ export function buildIngressProgram(maps: MapFds, tap: number): Uint8Array {
     .exit();
   code.label('relayed').storeConstant(4, 10, Stack.pair + PAIRS_MAP_LAYOUT.vni, ANY_VNI | 0);
   lookUp(code, maps.pairs, Stack.pair, 'stranger');
-  puntToRouter(code, tap);
+  puntToRouter(code, tapIfindex);
   recordHeartbeat(code, maps);
   refuse(code, maps, 'unknown-sender', 'stranger');
   refuse(code, maps, 'malformed', 'malformed');
@@ -327,7 +329,7 @@ export function buildIngressProgram(maps: MapFds, tap: number): Uint8Array {
 }
 
 /** Emits code that prepends the punt header and redirects the frame to the router. */
-function puntToRouter(code: BpfAssembler, tap: number): void {
+function puntToRouter(code: BpfAssembler, tapIfindex: number): void {
   code
     .label('router')
     .copy(1, CONTEXT)
@@ -348,7 +350,7 @@ function puntToRouter(code: BpfAssembler, tap: number): void {
     .set(5, 0)
     .call(Helper.storeBytes)
     .jumpIf(0, '!=', 0, 'not-handed-on')
-    .set(1, tap)
+    .set(1, tapIfindex)
     .set(2, 0)
     .call(Helper.redirect)
     .exit();
@@ -362,7 +364,8 @@ function recordHeartbeat(code: BpfAssembler, maps: MapFds): void {
   code.label('heartbeat');
   loadBytes(code, 14, Stack.uid, 8, 'bad-heartbeat');
   loadBytes(code, 22, Stack.rest, 8, 'bad-heartbeat');
-  // Reject a heartbeat whose length field does not match its size, because the path truncated it.
+  // // Reject a heartbeat whose length field does not match its size. Such a frame was truncated in
+  // transit.
   code
     .load(2, 1, 10, Stack.rest)
     .networkOrder(1, 16)
@@ -376,7 +379,8 @@ function recordHeartbeat(code: BpfAssembler, maps: MapFds): void {
     .store(8, 0, HEARTBEATS_MAP_LAYOUT.remote + 8, 1)
     .load(8, 1, 10, Stack.rest)
     .store(8, 0, HEARTBEATS_MAP_LAYOUT.rest, 1)
-    // Increment the count last, so that a reader who sees the new count also sees the new data.
+    // // Increment the count last, so that any reader that sees the new count also sees the new
+    // data.
     .set(1, 1)
     .atomicAdd(8, 0, 0, 1)
     .set(0, Verdict.drop)
@@ -406,9 +410,9 @@ export function sourceTestProgram(): Uint8Array {
 }
 
 /** Assembles the program that redirects frames written to the TAP device into the bridge. */
-export function buildInjectProgram(vxlan: number): Uint8Array {
+export function buildInjectProgram(vxlanIfindex: number): Uint8Array {
   return new BpfAssembler()
-    .set(1, vxlan)
+    .set(1, vxlanIfindex)
     .set(2, BPF_F_INGRESS)
     .call(Helper.redirect)
     .exit()

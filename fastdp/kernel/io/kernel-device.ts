@@ -113,7 +113,7 @@ export class KernelDevice {
    */
   static open(options: KernelDeviceOptions, log: Logger): KernelDevice {
     const netlink = new RouteNetlink();
-    let made: Link | null = null;
+    let createdLink: Link | null = null;
     try {
       const present = findLink(netlink, options.name);
       const isReusable = present?.kind === 'vxlan' && present.vxlanPort === options.port;
@@ -126,7 +126,7 @@ export class KernelDevice {
         removeLegacyDevice(netlink, options.port, log);
         netlink.addVxlan({ name: options.name, port: options.port, mtu: VXLAN_MTU });
         link = netlink.link(options.name);
-        made = link;
+        createdLink = link;
       }
       if (link.mtu !== VXLAN_MTU) netlink.setMtu(link.index, VXLAN_MTU);
       avoidFaultyChecksums(netlink, options, log);
@@ -137,7 +137,7 @@ export class KernelDevice {
       return device;
     } catch (error) {
       const explained = explainPortConflict(error, netlink, options);
-      if (made !== null) netlink.deleteLink(made.index);
+      if (createdLink !== null) netlink.deleteLink(createdLink.index);
       throw explained;
     } finally {
       netlink.close();
@@ -159,12 +159,12 @@ export class KernelDevice {
       const program = BpfProgram.load(name, code);
       try {
         if (device === tap) {
-          // Use a tc filter on the TAP device, so that older versions can also remove it along with
-          // the VXLAN device.
+          // // Use a tc filter on the TAP device, so that Weave Net versions without TCX support
+          // can still detach the program.
           attachFilter(device, direction, program);
         } else if (attachProgram(device, direction, program)) {
-          // Versions without TCX support would adopt the device without noticing the TCX programs.
-          // Blocking tc filters makes them delete the device instead.
+          // // Weave Net versions without TCX support would adopt the device without noticing the
+          // TCX programs. Blocking tc filters forces those versions to delete the device instead.
           refuseFilters(device, direction, program.fd);
         }
       } finally {
@@ -260,8 +260,8 @@ function findLink(netlink: RouteNetlink, name: string): Link | null {
 }
 
 /**
- * Deletes the VXLAN device that Weave Net 2 leaves behind, because only one such device can use the
- * UDP port.
+ * Deletes the VXLAN device that Weave Net 2 leaves behind, because two VXLAN devices cannot share
+ * the UDP port.
  */
 function removeLegacyDevice(netlink: RouteNetlink, port: number, log: Logger): void {
   const link = findLink(netlink, `vxlan-${port}`);
@@ -278,8 +278,8 @@ function explainPortConflict(
 ): unknown {
   if (!hasErrno(error, Errno.EEXIST) && !hasErrno(error, Errno.EADDRINUSE)) return error;
   const other = netlink.links().find((link) => link.vxlanPort === port && link.name !== name);
-  const holder = other === undefined ? 'another process' : `the VXLAN device "${other.name}"`;
-  const text = `UDP port ${port} is needed for VXLAN but is already in use by ${holder}`;
+  const portOwner = other === undefined ? 'another process' : `the VXLAN device "${other.name}"`;
+  const text = `UDP port ${port} is needed for VXLAN but is already in use by ${portOwner}`;
   return new WeaveError('vxlan-port-in-use', text, { cause: error });
 }
 
@@ -318,7 +318,7 @@ function inheritMaps(device: number, log: Logger): KernelMaps | null {
     });
   }
   const chosen = NAMES.map((name) =>
-    found.find((map) => map.name === kernelName(name) && isShaped(map, SHAPES[name])),
+    found.find((map) => map.name === kernelName(name) && matchesSpec(map, SHAPES[name])),
   );
   const complete = chosen.every((map) => map !== undefined);
   for (const map of found) if (!complete || !chosen.includes(map)) map.close();
@@ -326,7 +326,7 @@ function inheritMaps(device: number, log: Logger): KernelMaps | null {
   return Object.fromEntries(NAMES.map((name, i) => [name, chosen[i]])) as unknown as KernelMaps;
 }
 
-const isShaped = (map: BpfMap, shape: BpfMapSpec): boolean =>
+const matchesSpec = (map: BpfMap, shape: BpfMapSpec): boolean =>
   map.shape.type === shape.type &&
   map.shape.keyBytes === shape.keyBytes &&
   map.shape.valueBytes === shape.valueBytes &&

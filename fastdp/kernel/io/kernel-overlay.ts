@@ -1,7 +1,7 @@
 /**
- * The `fastdp` overlay, in which the kernel forwards the frames of unencrypted connections. It runs
- * on the main thread because it only sets up and monitors paths. Frames that the kernel cannot
- * forward use sleeve.
+ * The `fastdp` transport, in which the kernel forwards the frames of unencrypted connections. This
+ * code runs on the main thread because it only sets up and monitors paths. Frames that the kernel
+ * cannot forward use sleeve, the user-space transport.
  */
 import { errorCode, errorText } from '../../../core/errors.js';
 import type { Ip } from '../../../core/ip.js';
@@ -43,8 +43,8 @@ export interface KernelOverlayOptions {
   readonly deviceName: string;
   readonly tapName: string;
   /**
-   * Whether to keep using the previous router's paths until new ones are established. Must be false
-   * if any connection needs encryption, because inherited paths do not identify their peer.
+   * Whether to keep using the previous router's paths until new paths are established. Must be
+   * false if any connection needs encryption, because inherited paths do not identify their peer.
    */
   readonly mayInherit: boolean;
 }
@@ -60,8 +60,8 @@ export class KernelOverlay implements Overlay {
   readonly isPartial = true;
   onEvent: (event: OverlayEvent) => void = () => {};
   /**
-   * The previous router's short ID, which frames in flight still carry, or null if no paths were
-   * inherited.
+   * The short peer ID that the previous router process used, or null if no paths were inherited.
+   * Frames in flight still carry this ID.
    */
   readonly inheritedShortId: number | null;
   readonly #options: KernelOverlayOptions;
@@ -71,7 +71,8 @@ export class KernelOverlay implements Overlay {
   readonly #paths: KernelPaths;
   readonly #log: Logger;
   /**
-   * Baseline counters from when each neighbour got its short ID. BOUNDED by the number of peers.
+   * Each neighbour's traffic counters at the time it got its short ID, used as a baseline. BOUNDED
+   * by the number of peers.
    */
   readonly #traffic = new Map<PeerName, { shortId: number; before: KernelTraffic }>();
   /** Each neighbour's frame count at the last activity check. BOUNDED by the number of peers. */
@@ -97,8 +98,12 @@ export class KernelOverlay implements Overlay {
       tables: this.#tables,
       // Send heartbeats from the same address as data frames, because the peer only accepts frames
       // from that address.
-      sendHeartbeat: (way, uid, frameBytes) =>
-        socket.sendHeartbeat(choosesSource ? way : { ...way, localIp: null }, uid, frameBytes),
+      sendHeartbeat: (endpoint, uid, frameBytes) =>
+        socket.sendHeartbeat(
+          choosesSource ? endpoint : { ...endpoint, localIp: null },
+          uid,
+          frameBytes,
+        ),
       underlayMtu,
     });
     const inherited = device.adopted ? this.#tables.routes() : new Map<number, KernelRoute>();
@@ -231,7 +236,10 @@ export class KernelOverlay implements Overlay {
     return { traffic, refused: this.#tables.refusals() };
   }
 
-  /** Stops the overlay. The kernel keeps forwarding, and the next router can adopt its state. */
+  /**
+   * Stops managing the fast path. The kernel keeps forwarding, and the next router process can
+   * adopt the kernel state.
+   */
   close(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;

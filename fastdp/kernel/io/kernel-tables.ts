@@ -53,17 +53,17 @@ export class KernelTables implements PathTables {
     view.setUint32(ROUTES_MAP_LAYOUT.flags, family | TunnelFlag.dontFragment, true);
     view.setUint32(ROUTES_MAP_LAYOUT.maxFrame, maxFrameBytes, true);
     view.setUint32(ROUTES_MAP_LAYOUT.clamps, clamps ? 1 : 0, true);
-    this.#maps.routes.set(numbers(shortId), value);
+    this.#maps.routes.set(encodeU32s(shortId), value);
   }
 
   /** Deletes a peer's route, so that its frames are punted to the router. */
   deleteRoute(shortId: number): void {
-    this.#maps.routes.set(numbers(shortId), new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes));
+    this.#maps.routes.set(encodeU32s(shortId), new Uint8Array(ROUTES_MAP_LAYOUT.valueBytes));
   }
 
   route(shortId: number): KernelRoute | null {
-    const value = this.#maps.routes.get(numbers(shortId));
-    return value === null ? null : routeOf(value);
+    const value = this.#maps.routes.get(encodeU32s(shortId));
+    return value === null ? null : decodeRoute(value);
   }
 
   /** Returns all routes by short ID. Used to adopt the previous router's routes. */
@@ -72,25 +72,25 @@ export class KernelTables implements PathTables {
     const values = this.#maps.routes.values();
     for (let shortId = 0; shortId < SHORT_ID_COUNT; shortId++) {
       const at = shortId * ROUTES_MAP_LAYOUT.valueBytes;
-      const route = routeOf(values.subarray(at, at + ROUTES_MAP_LAYOUT.valueBytes));
+      const route = decodeRoute(values.subarray(at, at + ROUTES_MAP_LAYOUT.valueBytes));
       if (route !== null) found.set(shortId, route);
     }
     return found;
   }
 
   /**
-   * Accepts frames from an address and VNI. `shortId` must be the source encoded in the VNI, unless
-   * that is ANY_VNI.
+   * Allows frames from an IP address and VNI. Unless the VNI is ANY_VNI, `shortId` must equal the
+   * source short ID encoded in it.
    */
   allow(pair: VxlanSender, shortId: number): void {
     const key = pairKey(pair);
-    this.#maps.pairs.set(key, numbers(shortId));
-    if (pair.vni !== ANY_VNI) this.#maps.senders.set(numbers(shortId), key);
+    this.#maps.pairs.set(key, encodeU32s(shortId));
+    if (pair.vni !== ANY_VNI) this.#maps.senders.set(encodeU32s(shortId), key);
   }
 
   refuse(pair: VxlanSender): void {
     const key = pairKey(pair);
-    const index = numbers(vniSource(pair.vni));
+    const index = encodeU32s(vniSource(pair.vni));
     const last = this.#maps.senders.get(index);
     if (last !== null && Buffer.compare(last, key) === 0) {
       this.#maps.senders.set(index, new Uint8Array(SENDERS_MAP_LAYOUT.valueBytes));
@@ -133,7 +133,7 @@ export class KernelTables implements PathTables {
   }
 
   traffic(shortId: number): KernelTraffic {
-    const view = viewOf(this.#maps.traffic.get(numbers(shortId)));
+    const view = viewOf(this.#maps.traffic.get(encodeU32s(shortId)));
     const at = (offset: number): number => Number(view?.getBigUint64(offset, true) ?? 0n);
     return {
       framesSent: at(TRAFFIC_MAP_LAYOUT.sent),
@@ -144,19 +144,19 @@ export class KernelTables implements PathTables {
   }
 
   resetTraffic(shortId: number): void {
-    this.#maps.traffic.set(numbers(shortId), new Uint8Array(TRAFFIC_MAP_LAYOUT.valueBytes));
+    this.#maps.traffic.set(encodeU32s(shortId), new Uint8Array(TRAFFIC_MAP_LAYOUT.valueBytes));
   }
 
   refusals(): Record<KernelDropReason, number> {
     const counts = KERNEL_DROP_REASONS.map((reason, index) => {
-      const view = viewOf(this.#maps.refused.get(numbers(index)));
+      const view = viewOf(this.#maps.refused.get(encodeU32s(index)));
       return [reason, Number(view?.getBigUint64(0, true) ?? 0n)];
     });
     return Object.fromEntries(counts) as Record<KernelDropReason, number>;
   }
 }
 
-function routeOf(value: Uint8Array): KernelRoute | null {
+function decodeRoute(value: Uint8Array): KernelRoute | null {
   const view = viewOf(value);
   const flags = view.getUint32(ROUTES_MAP_LAYOUT.flags, true);
   if (flags === 0) return null;
@@ -185,7 +185,7 @@ function pairKey({ remoteIp, vni }: VxlanSender): Uint8Array {
   return key;
 }
 
-function numbers(...values: readonly number[]): Uint8Array {
+function encodeU32s(...values: readonly number[]): Uint8Array {
   const bytes = new Uint8Array(values.length * 4);
   const view = new DataView(bytes.buffer);
   for (const [i, value] of values.entries()) view.setUint32(i * 4, value, true);

@@ -12,8 +12,8 @@ import {
 import type { RouteNetlink } from '../../../sys/netlink/rtnetlink.js';
 
 /**
- * Affected drivers. VMware's vmxnet3 fails on some ESXi and Linux versions unless VXLAN uses the
- * standard port.
+ * NIC drivers with faulty VXLAN checksum offload. VMware's vmxnet3 fails on some ESXi and Linux
+ * versions unless VXLAN uses the standard port.
  */
 const FAULTY_DRIVERS = ['vmxnet3'];
 const STANDARD_PORT = 4789;

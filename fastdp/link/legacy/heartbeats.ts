@@ -21,30 +21,38 @@ import {
 
 const FAST_HEARTBEAT_MS = 500;
 /**
- * Delays after the first few heartbeats. They are short because the peer may not have accepted the
- * connection yet.
+ * Delays between the first few heartbeats. The delays are short because the peer drops heartbeats
+ * until it has accepted the connection.
  */
 const FIRST_WAITS_MS = [40, 80, 160];
 export const SLOW_HEARTBEAT_MS = 10_000;
-/** Number of rapid heartbeats that indicates that the peer missed our acknowledgement. */
+/**
+ * After this many heartbeats in quick succession, assume that the peer missed the acknowledgement
+ * and send it again.
+ */
 const HEARTBEATS_BEFORE_REACK = 8;
-/** Heartbeat timeout, which tolerates one lost heartbeat and a late second one. */
+/** Heartbeat timeout. It allows one heartbeat to be lost and the next to arrive late. */
 const SILENT_MS = 2.5 * SLOW_HEARTBEAT_MS;
-/** Timeout for a probe acknowledgement, which allows for a busy control connection. */
+/**
+ * Timeout for a probe acknowledgement. It is long enough to allow for a busy control connection.
+ */
 const PROBE_TIMEOUT_MS = 1_000;
 
 export class LegacyHeartbeats implements ReachabilityMonitor {
   readonly #options: ReachabilityOptions;
-  #way: UnderlayPath | null;
-  /** Whether the peer has been heard from within SILENT_MS. */
-  #hearsPeer = false;
+  #path: UnderlayPath | null;
+  /** Whether a datagram has arrived from the peer within the last SILENT_MS. */
+  #isInboundWorking = false;
   /** Whether the peer has acknowledged our heartbeats or probes. */
-  #peerHears = false;
+  #isOutboundWorking = false;
   #quickHeartbeats = 0;
   #lastHeardMs = Number.NEGATIVE_INFINITY;
   #heartbeatsSent = 0;
   #heartbeatAtMs: number | null = null;
-  /** When the oldest unacknowledged probe was sent, or null if there is none. */
+  /**
+   * The time at which the oldest unacknowledged probe was sent, or null if all probes were
+   * acknowledged.
+   */
   #firstProbeMs: number | null = null;
   #probeAtMs: number | null = null;
   #framesSent = 0;
@@ -55,39 +63,44 @@ export class LegacyHeartbeats implements ReachabilityMonitor {
   constructor(options: ReachabilityOptions) {
     const { remote, source } = options;
     this.#options = options;
-    this.#way = remote.port === 0 ? null : { remote, source };
+    this.#path = remote.port === 0 ? null : { remote, source };
   }
 
   get way(): UnderlayPath | null {
-    return this.#way;
+    return this.#path;
   }
 
   get works(): boolean {
-    return this.#hearsPeer && this.#peerHears;
+    return this.#isInboundWorking && this.#isOutboundWorking;
   }
 
   get fault(): string {
-    return describeUdpFailure(this.#options.remote, this.#way, this.#hearsPeer, this.#peerHears);
+    return describeUdpFailure(
+      this.#options.remote,
+      this.#path,
+      this.#isInboundWorking,
+      this.#isOutboundWorking,
+    );
   }
 
   start(nowMs: number): void {
-    if (this.#way !== null) this.#sendHeartbeat(nowMs);
+    if (this.#path !== null) this.#sendHeartbeat(nowMs);
   }
 
   handleFrame(frameBytes: number, from: SocketAddress, nowMs: number): void {
     if (frameBytes !== ReachabilityFrame.heartbeat) return;
-    const isFirst = this.#way === null;
-    if (this.#way?.remote.equals(from) !== true) {
-      this.#way = { remote: from, source: this.#options.source };
+    const isFirst = this.#path === null;
+    if (this.#path?.remote.equals(from) !== true) {
+      this.#path = { remote: from, source: this.#options.source };
     }
     if (isFirst) this.#sendHeartbeat(nowMs);
     const isQuick = nowMs < this.#lastHeardMs + 4 * FAST_HEARTBEAT_MS;
     this.#quickHeartbeats = isQuick ? this.#quickHeartbeats + 1 : 0;
     this.#lastHeardMs = nowMs;
-    // Acknowledge again if the peer keeps retrying, because it sends no frames until it gets an
-    // acknowledgement.
-    if (this.#hearsPeer && this.#quickHeartbeats < HEARTBEATS_BEFORE_REACK) return;
-    this.#hearsPeer = true;
+    // // Send the acknowledgement again if the peer keeps retrying. The peer sends no frames until
+    // it is acknowledged.
+    if (this.#isInboundWorking && this.#quickHeartbeats < HEARTBEATS_BEFORE_REACK) return;
+    this.#isInboundWorking = true;
     this.#quickHeartbeats = 0;
     const data = new Uint8Array(0);
     this.#actions.push({ type: 'control', subTag: ControlTag.established, data });
@@ -103,16 +116,16 @@ export class LegacyHeartbeats implements ReachabilityMonitor {
 
   watch(nowMs: number): void {
     const { framesSent, datagramsReceived } = this.#options.traffic;
-    const hears = datagramsReceived !== this.#received;
+    const hasReceived = datagramsReceived !== this.#received;
     const isSending = framesSent !== this.#framesSent;
     this.#framesSent = framesSent;
     this.#received = datagramsReceived;
-    if (hears) this.#lastHeardMs = nowMs;
+    if (hasReceived) this.#lastHeardMs = nowMs;
     else if (this.works && isSending && this.#firstProbeMs === null) this.#sendProbe(nowMs);
   }
 
   nextTimeout(): Timeout | null {
-    const silentAtMs = this.#hearsPeer ? this.#lastHeardMs + SILENT_MS : null;
+    const silentAtMs = this.#isInboundWorking ? this.#lastHeardMs + SILENT_MS : null;
     let next = timeoutAt(this.#heartbeatAtMs, 'heartbeat');
     next = earliestTimeout(next, timeoutAt(this.#probeAtMs, 'path-probe'));
     return earliestTimeout(next, timeoutAt(silentAtMs, 'heartbeat-overdue'));
@@ -121,7 +134,8 @@ export class LegacyHeartbeats implements ReachabilityMonitor {
   handleTimeout(nowMs: number): void {
     if (this.#heartbeatAtMs !== null && nowMs >= this.#heartbeatAtMs) this.#sendHeartbeat(nowMs);
     if (this.#probeAtMs !== null && nowMs >= this.#probeAtMs) this.#sendProbe(nowMs);
-    if (this.#hearsPeer && nowMs >= this.#lastHeardMs + SILENT_MS) this.#hearsPeer = false;
+    if (this.#isInboundWorking && nowMs >= this.#lastHeardMs + SILENT_MS)
+      this.#isInboundWorking = false;
   }
 
   pollAction(): ReachabilityAction | null {
@@ -130,25 +144,25 @@ export class LegacyHeartbeats implements ReachabilityMonitor {
 
   /** Records that the peer is receiving our datagrams. */
   #recordAck(nowMs: number): void {
-    if (!this.#peerHears) this.#heartbeatAtMs = nowMs + SLOW_HEARTBEAT_MS;
-    this.#peerHears = true;
+    if (!this.#isOutboundWorking) this.#heartbeatAtMs = nowMs + SLOW_HEARTBEAT_MS;
+    this.#isOutboundWorking = true;
     this.#firstProbeMs = null;
     this.#probeAtMs = null;
   }
 
   #sendProbe(nowMs: number): void {
     this.#firstProbeMs ??= nowMs;
-    if (nowMs >= this.#firstProbeMs + PROBE_TIMEOUT_MS) this.#peerHears = false;
-    this.#probeAtMs = nowMs + (this.#peerHears ? SILENCE_CHECK_MS : FAST_HEARTBEAT_MS);
+    if (nowMs >= this.#firstProbeMs + PROBE_TIMEOUT_MS) this.#isOutboundWorking = false;
+    this.#probeAtMs = nowMs + (this.#isOutboundWorking ? SILENCE_CHECK_MS : FAST_HEARTBEAT_MS);
     this.#actions.push({ type: 'test-way' });
   }
 
   #sendHeartbeat(nowMs: number): void {
-    const way = this.#way as UnderlayPath;
+    const way = this.#path as UnderlayPath;
     this.#actions.push({ type: 'send-contact', frameBytes: ReachabilityFrame.heartbeat, way });
     const quickMs = FIRST_WAITS_MS[this.#heartbeatsSent] ?? FAST_HEARTBEAT_MS;
     this.#heartbeatsSent += 1;
-    this.#heartbeatAtMs = nowMs + (this.#peerHears ? SLOW_HEARTBEAT_MS : quickMs);
+    this.#heartbeatAtMs = nowMs + (this.#isOutboundWorking ? SLOW_HEARTBEAT_MS : quickMs);
   }
 }
 

@@ -182,7 +182,7 @@ e2e("the main data plane takes over all flows when a lane's thread dies", TOOLS,
   await streams.moved();
   assert.match(
     await h2.weaveOk('status'),
-    /0 of 2 forwarding lanes are running, .* a lane has stopped/,
+    /0 of 2 forwarding lanes are running, .* an additional data plane thread has stopped/,
   );
   assert.equal(await h2.stopRouter(), 0);
   await h2.startRouter({ ...withLanes(2), peers: [h1.address] });
