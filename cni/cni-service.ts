@@ -33,8 +33,8 @@ export interface CniServiceDeps {
   /** The IP allocator, or null if IPAM is disabled. */
   readonly ipam: AddressService | null;
   /**
-   * Returns the address families that pods should currently get. On Kubernetes, these depend on the
-   * cluster.
+   * Returns the IP families (IPv4, IPv6 or both) in which new pods get addresses. On Kubernetes,
+   * the families depend on the cluster's configuration.
    */
   readonly families: () => readonly Family[];
   readonly workloads: Pick<WorkloadRegistryRunner, 'expect' | 'addSpec' | 'setRoutes'>;
@@ -112,7 +112,7 @@ export class CniService {
 
   /**
    * Releases the addresses of pods that did not survive a reboot. Runtimes other than Kubernetes
-   * often send no DEL for those pods, so their addresses would leak.
+   * often send no CNI DEL for such pods, so the addresses would otherwise leak.
    */
   async #releaseAfterReboot(): Promise<void> {
     const { boot } = this.#workloadStore.loaded;

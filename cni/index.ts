@@ -1,6 +1,7 @@
 /**
- * The entry point of CNI support in the router. The binary that container runtimes execute is in
- * plugin/. It forwards each call to the route of this feature, and must not import this file.
+ * The entry point of CNI support in the router. The plugin binary that container runtimes execute
+ * is in plugin/. The plugin forwards each call to the router's `POST /cni` endpoint, and must not
+ * import this file.
  */
 import type { Feature } from '../api/feature.js';
 import { CniService, type CniServiceDeps, type CniServiceOptions } from './cni-service.js';

@@ -17,12 +17,12 @@ import { type Cidr, type Ip, ipFamily, networkOf, parseCidr, parseIp, toIp } fro
 import { isGroupMac, type Mac, parseMac } from '../core/mac.js';
 import { canParse } from '../core/text.js';
 
-/** Maximum number of configured routes. Real pods have only a few. */
+/** Maximum number of routes in a CNI network configuration. */
 const MAX_ROUTES = 256;
 
 /**
- * Builds a schema that validates a string and converts it with `parse`. A failure skips further
- * checks on the enclosing object.
+ * Builds a schema that validates a string and converts it with `parse`. If the string is invalid,
+ * the remaining checks on the enclosing object are skipped.
  */
 const parsed = <T>(parse: (text: string) => T, expected: string) =>
   z.string().refine(canParse(parse), { message: expected, abort: true }).transform(parse);
@@ -135,12 +135,13 @@ export function parseCniConfig(
   onIgnored: (field: string) => void,
 ): CniConfig {
   const ipam = (value['ipam'] ?? {}) as Readonly<Record<string, unknown>>;
-  const isForeign = plugin === 'weave-net' && isThirdPartyIpam(ipam['type']);
+  const usesThirdPartyIpam = plugin === 'weave-net' && isThirdPartyIpam(ipam['type']);
   const entries = Object.entries(value).filter(
     ([key]) => plugin === 'weave-net' || IPAM_FIELDS.has(key),
   );
-  // A third-party IPAM plugin parses its own section. We only need to know whether it lists routes.
-  const part = isForeign ? { type: ipam['type'], routes: ipam['routes'] && [] } : ipam;
+  // A third-party IPAM plugin parses the `ipam` section itself. The router only needs to know
+  // whether that section lists routes.
+  const part = usesThirdPartyIpam ? { type: ipam['type'], routes: ipam['routes'] && [] } : ipam;
   const parsed = schema.safeParse({ ...Object.fromEntries(entries), ipam: part });
   if (!parsed.success) {
     const issues = parsed.error.issues.map(
@@ -164,7 +165,7 @@ export function parseCniConfig(
         );
     }
   };
-  if (!isForeign) check(ipam, Object.keys(ipamPart.shape), 'ipam.');
+  if (!usesThirdPartyIpam) check(ipam, Object.keys(ipamPart.shape), 'ipam.');
   if (plugin === 'weave-ipam') return config;
   check(value, [...Object.keys(schema.shape), ...RUNTIME_FIELDS], '');
   check(value['runtimeConfig'] ?? {}, Object.keys(runtimeConfig.shape), 'runtimeConfig.');

@@ -81,30 +81,32 @@ export function resultFromDelegatedIpam(
  * @param gatewayFor Returns the gateway for an address that needs one.
  */
 export async function addRoutes(
-  offer: AttachmentResult,
+  result: AttachmentResult,
   config: CniConfig,
   gatewayFor: (address: Cidr) => Promise<Ip>,
 ): Promise<AttachmentResult> {
   // Also check the result, because a third-party IPAM plugin may return routes that are not in the
   // configuration.
-  const isDefault = config.ipam.routes === undefined && offer.routes.length === 0;
-  const hasGateway = offer.ips.some(({ gateway }) => gateway !== null);
+  const isDefault = config.ipam.routes === undefined && result.routes.length === 0;
+  const hasGateway = result.ips.some(({ gateway }) => gateway !== null);
   const ips: ResultAddress[] = [];
   const routes: PodRoute[] = [];
-  for (const { address, gateway: known } of offer.ips) {
+  for (const { address, gateway: known } of result.ips) {
     const isSameFamily = matchesFamilyOf(address.address);
     const isFirst = !ips.some((one) => isSameFamily(one.address));
-    const own = isFirst ? offer.routes.filter(({ destination }) => isSameFamily(destination)) : [];
+    const familyRoutes = isFirst
+      ? result.routes.filter(({ destination }) => isSameFamily(destination))
+      : [];
     const needsDefaultRoute = isFirst && isDefault && (known !== null || !hasGateway);
-    const needsGateway = needsDefaultRoute || own.some(usesPodGateway);
+    const needsGateway = needsDefaultRoute || familyRoutes.some(usesPodGateway);
     const gateway = known ?? (needsGateway ? await gatewayFor(address) : null);
     ips.push({ address, gateway });
-    routes.push(...own);
+    routes.push(...familyRoutes);
     if (needsDefaultRoute && gateway !== null) {
       routes.push({ destination: ANYWHERE[ipFamily(gateway)], gateway });
     }
   }
-  return { ...offer, ips, routes };
+  return { ...result, ips, routes };
 }
 
 /** Returns whether a route uses the pod's gateway. Multicast routes are on-link instead. */
@@ -112,8 +114,8 @@ const usesPodGateway = ({ destination, gateway }: PodRoute): boolean =>
   gateway === null && !MULTICAST.some((network) => cidrContains(network, destination.address));
 
 /**
- * Returns the routes to install in the pod. A gateway outside the pod's subnet first gets an
- * on-link host route.
+ * Returns the routes to install in the pod. If a gateway is outside the pod's subnet, the list
+ * starts with an on-link host route to that gateway.
  */
 export function planRoutes({
   ips,

@@ -29,8 +29,9 @@ export interface AttachedPod {
 }
 
 /**
- * A pod interface that is attached to the bridge. If its port has no firewall rules, for example
- * because the kernel rejected them, only its identity is known.
+ * A pod interface that is attached to the bridge. The MAC address, IP addresses and pod name are
+ * empty if the bridge port has no firewall rules, for example because the kernel rejected the
+ * rules.
  */
 export interface ConnectedPod {
   /** The name of the interface inside the pod. */
@@ -84,8 +85,8 @@ export class PodNetwork {
   }
 
   /**
-   * Creates the pod's veth pair, or finishes configuring one from an earlier call with the same
-   * `ident`. On failure, any newly created interface is removed.
+   * Creates the pod's veth pair. If an earlier call with the same `ident` already created the pair,
+   * this finishes configuring it. On failure, any newly created interface is removed.
    * @throws {CniError} If the network namespace is invalid.
    */
   async attach({ ident, netns: path, ifName, ...settings }: PodPlan): Promise<AttachedPod> {
@@ -148,8 +149,8 @@ export class PodNetwork {
   }
 
   /**
-   * Returns the identifiers that start with `prefix`, for all attachments that still have a
-   * host-side interface.
+   * Returns the IDs of the attachments that still have a host-side interface. Only IDs that start
+   * with `prefix` are included.
    */
   idents(prefix: string): readonly string[] {
     return this.#ports(prefix).map(({ alias }) => alias);
@@ -163,8 +164,8 @@ export class PodNetwork {
   }
 
   /**
-   * Deletes a pod's veth pair through its host end, and resolves once it is gone. Does nothing if
-   * it does not exist.
+   * Deletes a pod's veth pair, if it exists, by deleting the host end. Resolves once the pair has
+   * been removed.
    */
   async remove(ident: string): Promise<void> {
     const { ip, netns, connector } = this.#deps;

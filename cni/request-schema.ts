@@ -10,8 +10,8 @@ const emptyOr =
 export const cniRequest = z.strictObject({
   plugin: z.enum(['weave-net', 'weave-ipam']),
   command: z.enum(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']),
-  // Colons are not allowed. Other router components own addresses under identifiers that contain a
-  // colon, and a CNI request must not be able to release those.
+  // The container ID must not contain a colon. Other router components allocate addresses under IDs
+  // that contain a colon, and a CNI request must not be able to release those addresses.
   containerId: z
     .string()
     .refine(emptyOr(CONTAINER_ID), 'expected at most 128 letters, digits, "_", "." and "-"'),

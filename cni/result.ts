@@ -1,5 +1,6 @@
 /**
- * Formats results for each CNI version, and parses those of other plugins.
+ * Formats CNI results for each version of the specification, and parses the results of other
+ * plugins.
  * Source: CNI specification 0.2.0, 0.3.1, 1.0.0, 1.1.0, section "Result types".
  */
 import { z } from 'zod';
@@ -29,7 +30,7 @@ export interface ResultAddress {
   readonly gateway: Ip | null;
 }
 
-/** The result of an attach, independent of the CNI version. */
+/** The result of attaching a pod, in a form that is independent of the CNI version. */
 export interface AttachmentResult {
   /** The host end of the veth pair, followed by the pod end. Empty for an IPAM plugin. */
   readonly interfaces: readonly ResultInterface[];
@@ -39,7 +40,7 @@ export interface AttachmentResult {
   readonly dns: Readonly<Record<string, unknown>>;
 }
 
-/** Index of the pod end in `interfaces`. */
+/** Index of the pod's end of the veth pair in the `interfaces` list of a CNI result. */
 const POD_INTERFACE = 1;
 
 export function formatCniResult(
@@ -53,8 +54,10 @@ export function formatCniResult(
       const first = ips.find(({ address }) => ipFamily(address.address) === family);
       if (first === undefined) return {};
       const { address, ...gateway } = formatAddress(first);
-      const own = routes.filter(({ destination }) => ipFamily(destination.address) === family);
-      return { [`ip${family}`]: { ip: address, ...gateway, ...routesField(own) } };
+      const familyRoutes = routes.filter(
+        ({ destination }) => ipFamily(destination.address) === family,
+      );
+      return { [`ip${family}`]: { ip: address, ...gateway, ...routesField(familyRoutes) } };
     };
     return { cniVersion: version, ...part(4), ...part(6), dns };
   }

@@ -1,6 +1,6 @@
 /**
- * Defines the API route for the CNI plugin. One route is enough, because the command and error code
- * are carried in the bodies.
+ * Defines the API endpoint that the CNI plugin calls. A single endpoint serves all CNI commands:
+ * the request body carries the command, and the response body carries any error code.
  */
 import { CniEndpoints } from '../api/cni.js';
 import { postRoute, type Route } from '../core/io/route-helpers.js';

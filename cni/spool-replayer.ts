@@ -15,7 +15,9 @@ import { cniRequest } from './request-schema.js';
 
 export interface CniSpoolReplayerDeps {
   readonly env: Env;
-  /** Runs a request. Returns whether it succeeded, in which case its spool file is removed. */
+  /**
+   * Runs a spooled request and returns whether it succeeded. The spool file is removed on success.
+   */
   readonly perform: (request: CniRequest) => Promise<boolean>;
 }
 
@@ -50,7 +52,8 @@ export class CniSpoolReplayer {
   async start(): Promise<void> {
     await this.drain();
     const { scheduler } = this.#deps.env;
-    // Keep polling, because a plugin may have failed to connect just before the API socket opened.
+    // Keep polling the spool directory, because a plugin may have failed to connect just before the
+    // API socket opened, and may still be writing its request.
     this.#stopPolling = scheduler.every(5000, 'replay spooled CNI requests', () => this.drain());
   }
 

@@ -3,7 +3,9 @@ import { z } from 'zod';
 import type { StoreSection } from '../workloads/registry/workload-store.js';
 
 const schema = z.object({
-  /** The ID of the boot during which pods got their addresses, or empty if no pod got one. */
+  /**
+   * The boot ID at the time when pod addresses were allocated, or empty if none has been recorded.
+   */
   boot: z.string(),
 });
 

@@ -49,7 +49,10 @@ import {
 import type { PodNetwork } from './pod-network.js';
 import { type AttachmentResult, addressesFromPrevResult, formatCniResult } from './result.js';
 
-/** Queue key for exposing the bridge. It cannot collide with an attachment identifier. */
+/**
+ * The queue key that serialises assigning a gateway address to the bridge. The key cannot collide
+ * with an attachment ID.
+ */
 const EXPOSE_KEY = 'expose';
 
 /**
@@ -100,8 +103,8 @@ interface Attachment {
 export class CniVerbs {
   readonly #deps: CniVerbsDeps;
   /**
-   * Serialises the commands for each attachment, and attempts to expose the bridge. BOUNDED by the
-   * number of API connections.
+   * Serialises the commands for each attachment. It also serialises assigning a gateway address to
+   * the bridge. BOUNDED by the number of API connections.
    */
   readonly #queue = new SerialQueue();
   readonly counters = { adds: 0, deletes: 0, checks: 0, collected: 0, failures: 0 };
@@ -229,18 +232,20 @@ export class CniVerbs {
     if (request.netns === '') {
       throw new CniError(CniCode.invalidEnvironment, 'CNI_NETNS: ADD requires a network namespace');
     }
-    const isForeign = isThirdPartyIpam(config.ipam.type);
+    const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     const requested = parseRequestedAddressing(config, request);
-    const granted = isForeign ? null : await this.#obtain(ident, config, requested, signal);
+    const granted = usesThirdPartyIpam
+      ? null
+      : await this.#obtain(ident, config, requested, signal);
     try {
       const offer =
         granted === null
           ? resultFromDelegatedIpam(request, config)
           : this.#offer(config, granted.cidrs);
-      const own = new Set<Ip>();
+      const hostAddresses = new Set<Ip>();
       const given = await addRoutes(offer, config, async (cidr) => {
         const gateway = await this.#gateway(cidr, config, signal);
-        if (cidrContains(networkOf(cidr), gateway)) own.add(gateway);
+        if (cidrContains(networkOf(cidr), gateway)) hostAddresses.add(gateway);
         return gateway;
       });
       const planned = planRoutes(given);
@@ -258,7 +263,7 @@ export class CniVerbs {
       });
       const elsewhere = new Set(routedElsewhere.map(formatCidr));
       const isViaHost = ({ destination, gateway }: PlannedRoute): boolean =>
-        gateway !== null && own.has(gateway) && !elsewhere.has(formatCidr(destination));
+        gateway !== null && hostAddresses.has(gateway) && !elsewhere.has(formatCidr(destination));
       const [port = { name: '' }] = interfaces;
       onConnected(ident, port.name, { addresses, routes: planned.filter(isViaHost) });
       const routes = given.routes.filter(
@@ -277,23 +282,26 @@ export class CniVerbs {
   }
 
   /**
-   * Returns the bridge's address in the pod's subnet, or else its first address of the same family.
-   * If the bridge has none, it is exposed first.
+   * Returns the pod's gateway: the bridge's address in the pod's subnet, or else the bridge's first
+   * address of the same family. If the bridge has no such address, one is assigned first.
    */
   async #gateway(address: Cidr, config: CniConfig, signal: AbortSignal): Promise<Ip> {
     const { network } = this.#deps;
-    const isForeign = isThirdPartyIpam(config.ipam.type);
+    const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     const find = (): Cidr | undefined => {
       const all = network.bridgeAddresses().filter(matchesFamilyOf(address.address));
-      const own = all.filter((one) => !isLinkLocal(one));
-      return own.find((one) => cidrContains(networkOf(address), one.address)) ?? own[0];
+      const hostAddresses = all.filter((one) => !isLinkLocal(one));
+      return (
+        hostAddresses.find((one) => cidrContains(networkOf(address), one.address)) ??
+        hostAddresses[0]
+      );
     };
     let found = find();
-    if (found === undefined && (!isForeign || this.#deps.addresses !== null)) {
-      // A host's first pods often start concurrently. Serialise them so that the bridge is exposed
-      // only once.
+    if (found === undefined && (!usesThirdPartyIpam || this.#deps.addresses !== null)) {
+      // The first pods on a host often start concurrently. Serialise these requests so that the
+      // bridge is assigned an address only once.
       found = await this.#queue.run(EXPOSE_KEY, async () => {
-        const subnet = isForeign ? null : configuredSubnet(config);
+        const subnet = usesThirdPartyIpam ? null : configuredSubnet(config);
         if (find() === undefined) await this.#deps.expose(subnet, signal);
         return find();
       });
@@ -316,9 +324,9 @@ export class CniVerbs {
 
   #check({ request, config, ident }: Attachment): void {
     const { network, addresses } = this.#deps;
-    const isForeign = isThirdPartyIpam(config.ipam.type);
+    const usesThirdPartyIpam = isThirdPartyIpam(config.ipam.type);
     if (
-      !isForeign &&
+      !usesThirdPartyIpam &&
       (addresses?.runner.lookup(ident, configuredSubnet(config)) ?? []).length === 0
     ) {
       throw checkFailed('the address is not allocated on this host');
@@ -339,8 +347,8 @@ export class CniVerbs {
   }
 
   /**
-   * Handles GC by removing all attachments that the runtime no longer lists as valid, for example
-   * after it crashed.
+   * Handles the CNI GC command. Removes all attachments that the runtime no longer lists as valid,
+   * such as those left behind by a runtime crash.
    */
   async #collect(config: CniConfig): Promise<null> {
     const valid = config['cni.dev/valid-attachments'];
@@ -374,7 +382,8 @@ export class CniVerbs {
     const dead = new Set(present.filter((ident) => !validIdents.has(ident)));
     const removals = [...dead].map((ident) =>
       this.#queue.run(ident, async () => {
-        // Check inside the queue, because an ADD may have been in progress.
+        // Check for the interface only once the queue runs this task, because a concurrent ADD may
+        // have just created it.
         const isKept = keepsConnected && network.missing([ident]).length === 0;
         if (!isKept) await this.#removeAttachment(ident);
       }),
@@ -414,7 +423,7 @@ export class CniVerbs {
     if (!this.#deps.ready()) {
       throw new CniError(CniCode.notAvailable, 'the router is starting', 'try again in a moment');
     }
-    // Throws if there is no bridge, without which no pod can be attached.
+    // This call throws if the bridge is missing, in which case no pod can be attached.
     this.#deps.network.bridgeAddresses();
     return null;
   }

@@ -71,7 +71,10 @@ import { DEFAULT_TUNING, type IpamTuning, TICK_MS } from './tuning.js';
 
 export class Allocator implements IpamStateMachine {
   readonly name = IPAM_CHANNEL;
-  /** The gossip state has a single part, because a ring is always merged as a whole. */
+  /**
+   * The gossip state, split into parts for digest comparison. There is only one part, because a
+   * ring is always merged as a whole.
+   */
   readonly parts: DigestibleState = {
     digests: () => new Map([[0, this.#ringGossip.digestState()]]),
     stateOf: () => this.#gossipData,
@@ -79,7 +82,7 @@ export class Allocator implements IpamStateMachine {
   readonly counters: Record<string, number> = {};
   readonly #options: IpamOptions;
   readonly #peers: IpamPeerTable;
-  readonly #holdings: AllocationState;
+  readonly #allocationState: AllocationState;
   readonly #requests: PendingRequests;
   readonly #departures: PeerDepartures;
   readonly #signatures: IpamSignatures;
@@ -121,7 +124,7 @@ export class Allocator implements IpamStateMachine {
     this.#peers = new IpamPeerTable(options, deps.mesh);
     const peers = this.#peers;
     this.#tuning = tuning;
-    this.#holdings = new AllocationState(
+    this.#allocationState = new AllocationState(
       { localPeer, universe: cidrToRange(options.universe), tuning },
       {
         peers,
@@ -136,7 +139,7 @@ export class Allocator implements IpamStateMachine {
         warn: (text, fields) => outbox.log('warn', text, fields),
       },
     );
-    const holdings = this.#holdings;
+    const holdings = this.#allocationState;
     this.#departures = new PeerDepartures(
       { localPeer, takeOverIncrement: tuning.takeOverIncrement },
       {
@@ -190,19 +193,24 @@ export class Allocator implements IpamStateMachine {
     this.#nowMs = nowMs;
     this.#tickAtMs = nowMs + TICK_MS;
     const { localPeer, init, universe } = this.#options;
-    const outcome = restoreSnapshot(snapshot, localPeer, cidrToRange(universe), this.#holdings);
+    const outcome = restoreSnapshot(
+      snapshot,
+      localPeer,
+      cidrToRange(universe),
+      this.#allocationState,
+    );
     if (snapshot !== null && outcome === 'restored') {
       this.#uid = BigInt(snapshot.uid);
       this.#peers.learnReclaim(snapshot.reclaimAfterMs);
     }
     this.#election.begin(this.#uid, outcome === 'restored' ? (snapshot?.vote ?? null) : null);
-    const restored = !this.#holdings.ring.isEmpty;
+    const restored = !this.#allocationState.ring.isEmpty;
     if (restored) this.#election.end();
     else if (init.mode === 'seed' && init.peers.length > 0) this.#createRing(init.peers);
     this.#gate.start(nowMs);
     if (restored) this.#gate.requireConfirmation(nowMs, this.#tuning.startHoldMs);
     for (const { ident, cidr, watched } of preClaims) {
-      this.#holdings.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
+      this.#allocationState.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
     }
     if (preClaims.length > 0) this.#outbox.save();
     this.handlePeersChanged(nowMs);
@@ -226,7 +234,7 @@ export class Allocator implements IpamStateMachine {
   adopt({ ident, cidr, watched }: ExistingAllocation, nowMs: number): void {
     this.#nowMs = nowMs;
     this.#unmanaged.forget(cidr.address);
-    this.#holdings.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
+    this.#allocationState.adopt(ident ?? ANONYMOUS_IDENT, cidr, watched);
     this.#outbox.save();
     this.#requests.claimStranded(nowMs);
     this.#finish(nowMs);
@@ -238,7 +246,7 @@ export class Allocator implements IpamStateMachine {
 
   takeOver(peer: string, options: PeerRemovalOptions, nowMs: number): RequestId {
     this.handlePeersChanged(nowMs);
-    return this.#request('Take-over', nowMs, (id) =>
+    return this.#request('Takeover', nowMs, (id) =>
       this.#departures.takeOver(peer, id, options, nowMs),
     );
   }
@@ -250,7 +258,7 @@ export class Allocator implements IpamStateMachine {
 
   free(ident: string, address: Ipv4, nowMs: number): void {
     const key = ident === ANONYMOUS_IDENT ? formatIpv4(address) : ident;
-    if (!this.#holdings.release(key, address)) {
+    if (!this.#allocationState.release(key, address)) {
       const text = `Free: address ${formatIpv4(address)} not found for ${ident}`;
       throw new RequestError('ipam-not-found', text);
     }
@@ -258,7 +266,7 @@ export class Allocator implements IpamStateMachine {
   }
 
   freeAll(ident: string, nowMs: number): void {
-    if (this.#holdings.owned.cidrsOf(ident).length === 0) {
+    if (this.#allocationState.owned.cidrsOf(ident).length === 0) {
       throw new RequestError('ipam-not-found', `Delete: no addresses for ${ident}`);
     }
     this.#releaseAll(ident);
@@ -267,28 +275,28 @@ export class Allocator implements IpamStateMachine {
 
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
     const range = cidrToHostRange(subnet ?? this.#options.defaultSubnet);
-    return this.#holdings.owned
+    return this.#allocationState.owned
       .cidrsOf(ident)
       .filter(({ address }) => rangeContains(range, address));
   }
 
   list(): readonly OwnedAddresses[] {
-    return this.#holdings.owned.list();
+    return this.#allocationState.owned.list();
   }
 
   holderOf(address: Ipv4): string | null {
-    return this.#holdings.owned.holderOf(address) ?? null;
+    return this.#allocationState.owned.holderOf(address) ?? null;
   }
 
   nextFree(after: Ipv4, count: number): readonly Ipv4[] {
-    return this.#holdings.space.nextFree(after, count);
+    return this.#allocationState.space.nextFree(after, count);
   }
 
-  recordUnmanaged(stranger: UnmanagedAddressStatus, nowMs: number): boolean {
-    const isNew = !this.#unmanaged.list.some(({ address }) => address === stranger.address);
-    const isCredible = this.#unmanaged.note(stranger, nowMs);
+  recordUnmanaged(unmanaged: UnmanagedAddressStatus, nowMs: number): boolean {
+    const isNew = !this.#unmanaged.list.some(({ address }) => address === unmanaged.address);
+    const isCredible = this.#unmanaged.note(unmanaged, nowMs);
     if (!isNew) return isCredible;
-    const fields = { address: formatIpv4(stranger.address), mac: formatMac(stranger.mac) };
+    const fields = { address: formatIpv4(unmanaged.address), mac: formatMac(unmanaged.mac) };
     if (isCredible) {
       this.#outbox.log(
         'warn',
@@ -316,7 +324,7 @@ export class Allocator implements IpamStateMachine {
 
   workloadGone(ident: string, nowMs: number): void {
     this.#requests.cancelRequestsFor(ident);
-    if (!this.#holdings.owned.isWatched(ident)) return;
+    if (!this.#allocationState.owned.isWatched(ident)) return;
     this.#releaseAll(ident);
     this.#released(nowMs);
   }
@@ -330,7 +338,7 @@ export class Allocator implements IpamStateMachine {
 
   handlePeersChanged(nowMs: number): void {
     this.#nowMs = nowMs;
-    const owners = this.#holdings.ring.owners();
+    const owners = this.#allocationState.ring.owners();
     this.#peers.refresh(owners, nowMs);
     this.#peers.prune(owners);
     this.#handshakes.updateTopology(this.#peers.known, nowMs);
@@ -380,7 +388,7 @@ export class Allocator implements IpamStateMachine {
     if (nowMs < this.#tickAtMs) return;
     this.#tickAtMs = nowMs + TICK_MS;
     this.handlePeersChanged(nowMs);
-    const { conflicts } = this.#holdings;
+    const { conflicts } = this.#allocationState;
     conflicts.expire(nowMs);
     this.#unmanaged.expire(nowMs);
     if (this.#election.awaiting) this.#election.repeat();
@@ -411,7 +419,7 @@ export class Allocator implements IpamStateMachine {
   }
 
   get isArriving(): boolean {
-    const { owned, ring } = this.#holdings;
+    const { owned, ring } = this.#allocationState;
     return !this.#arrival.isOver && owned.heldWithin([ring.range]).length > 0;
   }
 
@@ -421,12 +429,12 @@ export class Allocator implements IpamStateMachine {
 
   #takeChange(): IpamChange {
     const parts = this.#snapshotParts();
-    const key = `${this.#holdings.ring.revision} ${parts.vote} ${parts.uid} ${parts.reclaimAfterMs}`;
+    const key = `${this.#allocationState.ring.revision} ${parts.vote} ${parts.uid} ${parts.reclaimAfterMs}`;
     const isChanged = key !== this.#storedKey;
     this.#storedKey = key;
     return {
       head: isChanged ? snapshotWithoutAllocations(parts) : null,
-      holders: this.#holdings.owned.takeChanged(),
+      holders: this.#allocationState.owned.takeChanged(),
       snapshot: () => takeSnapshot(this.#snapshotParts()),
     };
   }
@@ -435,7 +443,7 @@ export class Allocator implements IpamStateMachine {
     return {
       localPeer: this.#options.localPeer,
       uid: this.#uid,
-      holdings: this.#holdings,
+      holdings: this.#allocationState,
       vote: this.#election.votes,
       reclaimAfterMs: this.#options.reclaimAfterMs,
     };
@@ -445,7 +453,7 @@ export class Allocator implements IpamStateMachine {
     return {
       options: this.#options,
       peers: this.#peers,
-      holdings: this.#holdings,
+      holdings: this.#allocationState,
       requests: this.#requests,
       election: this.#election,
       hold: this.#gate,
@@ -488,8 +496,8 @@ export class Allocator implements IpamStateMachine {
   }
 
   #createRing(peers: readonly PeerName[]): void {
-    this.#holdings.ring.divide(peers);
-    this.#holdings.syncWithRing();
+    this.#allocationState.ring.divide(peers);
+    this.#allocationState.syncWithRing();
     this.#ringChanged(this.#nowMs, true);
     this.#outbox.broadcast();
   }
@@ -501,7 +509,7 @@ export class Allocator implements IpamStateMachine {
   #ringChanged(nowMs: number, isDisputed: boolean): void {
     this.#election.end();
     this.#outbox.save();
-    const owners = this.#holdings.ring.owners();
+    const owners = this.#allocationState.ring.owners();
     this.#peers.refresh(owners, nowMs);
     this.#peers.prune(owners);
     if (isDisputed) this.#handshakes.renew(nowMs);
@@ -519,7 +527,7 @@ export class Allocator implements IpamStateMachine {
     const isChanged = this.#gate.update(
       {
         isCloned: peers.isCloned(),
-        owners: this.#holdings.ring.owners(),
+        owners: this.#allocationState.ring.owners(),
         reclaimAfterMs: peers.reclaimAfterMs,
         awaited: this.#handshakes.awaited,
         hasConfirmed: (peer) => this.#handshakes.hasConfirmed(peer),
@@ -530,11 +538,12 @@ export class Allocator implements IpamStateMachine {
       nowMs,
     );
     const { reason } = this.#gate;
-    // Transfer addresses that peers are using before retrying requests, since a pending claim may
-    // be for one of them.
+    // First transfer addresses to the peers that are using them, and only then retry requests.
+    // Otherwise a pending local claim could take such an address.
     if (reason === null && this.#hasUpdates) this.#transferUsedAddresses();
     if (isChanged && reason === null) this.#requests.retry(nowMs);
-    // Don't log 'checking': it happens for every new peer and normally lasts only milliseconds.
+    // Don't log the 'checking' pause, which occurs whenever a peer connects and normally lasts only
+    // milliseconds.
     if (isChanged && reason !== null && reason !== 'checking') {
       this.#outbox.log('warn', 'address allocation paused', { why: reason });
     }
@@ -547,7 +556,7 @@ export class Allocator implements IpamStateMachine {
   }
 
   #updateArrival(nowMs: number): void {
-    const { owned, ring } = this.#holdings;
+    const { owned, ring } = this.#allocationState;
     const shared = new Set(this.#handshakes.shared.list().map(({ address }) => address));
     const undecided = [...owned.stranded].filter(
       ([address, { duplicate }]) => !duplicate && !shared.has(address),
@@ -562,9 +571,9 @@ export class Allocator implements IpamStateMachine {
       nowMs,
     );
     if (!isOver) return;
-    // Without a ring, no address has another owner. The peer that creates the ring learns which
-    // addresses are in use.
-    this.#outbox.arrived(ring.isEmpty ? [] : listStrandedAddresses(this.#holdings));
+    // If there is no ring yet, no other peer owns any address, so nothing needs to be renumbered.
+    // Whichever peer creates the ring will be told which addresses are in use.
+    this.#outbox.arrived(ring.isEmpty ? [] : listStrandedAddresses(this.#allocationState));
   }
 
   /** Logs an address conflict once when it starts and once when it ends. */
@@ -577,12 +586,12 @@ export class Allocator implements IpamStateMachine {
   }
 
   /**
-   * Transfers local addresses that other peers are using to those peers, unless they are allocated
-   * here.
+   * Transfers ownership of addresses in the local ranges to the peers that are using them.
+   * Addresses that are also allocated on this host are not transferred.
    */
   #transferUsedAddresses(): void {
     const given = [...this.#handshakes.shared.strays()].flatMap(({ peer, ranges }) =>
-      this.#holdings.transferUsed(peer, ranges) ? [peer] : [],
+      this.#allocationState.transferUsed(peer, ranges) ? [peer] : [],
     );
     if (given.length === 0) return;
     this.#outbox.save();
@@ -592,17 +601,18 @@ export class Allocator implements IpamStateMachine {
   }
 
   #makeHandshakes({ random, mesh }: IpamDeps): RangeHandshakes {
-    const { ring, owned, space, conflicts } = this.#holdings;
+    const { ring, owned, space, conflicts } = this.#allocationState;
     return new RangeHandshakes(this.#options.localPeer, this.#tuning.handshakeEnabled, {
       random,
       uidOf: (peer) => mesh.uidOf(peer),
       owners: () => ring.owners(),
       word: () => ({
-        // When leaving, report no ring. Peers then avoid the addresses still in use here, but
-        // transfer nothing back.
+        // While leaving, report that this peer has no ring. Other peers then avoid the addresses
+        // that are still in use here, but do not transfer those addresses back to this peer.
         ring: this.#leaving ? 0n : ring.id,
         universe: ring.range,
-        // Don't claim ranges that a legacy peer disputes. They are not allocated from.
+        // Exclude ranges that are disputed with a legacy peer, because this peer does not allocate
+        // from them.
         owns:
           conflicts.size > 0
             ? subtractRanges(ring.localRanges(), conflicts.ranges)
@@ -634,9 +644,12 @@ export class Allocator implements IpamStateMachine {
     });
   }
 
-  /** Returns how willing this host is to give up its ring. See choose-ring.ts. */
+  /**
+   * Returns a score for how readily this host would replace its ring with another peer's ring. A
+   * higher score means more readily. See choose-ring.ts.
+   */
   #readiness(): number {
-    const { ring, owned } = this.#holdings;
+    const { ring, owned } = this.#allocationState;
     const owners = ring.owners();
     if (owners.size !== 1 || !owners.has(this.#options.localPeer)) return 0;
     const hasWorkloads = [...owned.idents()].some((ident) => ident !== EXPOSE_IDENT);
@@ -647,12 +660,15 @@ export class Allocator implements IpamStateMachine {
   }
 
   #releaseAll(ident: string): void {
-    for (const { address } of [...this.#holdings.owned.cidrsOf(ident)]) {
-      this.#holdings.release(ident, address);
+    for (const { address } of [...this.#allocationState.owned.cidrsOf(ident)]) {
+      this.#allocationState.release(ident, address);
     }
   }
 
-  /** Persists released addresses, notifies peers and retries pending requests. */
+  /**
+   * Handles the release of addresses: persists the change, notifies peers and retries pending
+   * requests.
+   */
   #released(nowMs: number): void {
     this.#nowMs = nowMs;
     // If a peer uses one of the released addresses, it can now be transferred to that peer.
@@ -665,6 +681,6 @@ export class Allocator implements IpamStateMachine {
 
   #finish(nowMs: number): void {
     this.#updateGate(nowMs);
-    if (!this.#leaving && this.#holdings.reportFree(nowMs)) this.#outbox.save();
+    if (!this.#leaving && this.#allocationState.reportFree(nowMs)) this.#outbox.save();
   }
 }

@@ -13,17 +13,20 @@
  */
 import type { Timeout } from '../core/clock.js';
 
-/** How long to wait for confirmations. Peers without an allocator never send one. */
+/**
+ * How long to wait for peers to confirm the local ranges. A peer with IPAM disabled never sends a
+ * confirmation.
+ */
 const CONFIRM_TIMEOUT_MS = 1_000;
 /**
- * How long to wait for a range's owner to transfer the addresses in use here. The owner does not
- * reply if another host uses them. The timeout is generous, because a workload loses its address
- * when it expires.
+ * How long to wait for a range's owner to transfer addresses that are in use on this host. The
+ * owner does not reply if another host also uses the addresses. The timeout is generous, because
+ * local workloads are renumbered once it expires.
  */
 const TRANSFER_TIMEOUT_MS = 5_000;
 /**
- * How long to wait for peers to agree on one ring. After this, traffic flows and the conflict is
- * reported.
+ * How long to wait for peers to agree on a single ring. After this timeout, traffic is unblocked
+ * and the conflict is reported.
  */
 const AGREE_TIMEOUT_MS = 60_000;
 
@@ -40,7 +43,10 @@ export interface ArrivalGateInputs {
 export class ArrivalGate {
   #phase: 'alone' | 'meeting' | 'joined' = 'alone';
   #sinceMs = 0;
-  /** Time at which only the undecided addresses were left to wait for. */
+  /**
+   * The time at which the wait for ring agreement and range confirmation ended, or null if it has
+   * not ended.
+   */
   #settledMs: number | null = null;
   /** Time of the next timeout, or null if none is pending. */
   #nextMs: number | null = null;

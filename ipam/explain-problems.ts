@@ -26,25 +26,25 @@ const finding = (text: string, code: IpamProblemCode | null = null, subject = ''
 });
 
 export function explainIpamProblems(
-  parts: IpamStatusInputs,
+  inputs: IpamStatusInputs,
   status: IpamStatus,
   nowMs: number,
 ): IpamFinding[] {
   return [
-    ...explainVote(parts, status),
-    ...explainPause(parts, status),
-    ...explainOwners(parts, status, nowMs),
-    ...explainAllocates(parts, status),
-    ...explainClaims(parts, status),
-    ...explainConflicts(parts, status),
-    ...explainRefusals(parts, nowMs),
-    ...explainStranded(parts, status),
-    ...explainDuplicates(parts, status),
+    ...explainVote(inputs, status),
+    ...explainPause(inputs, status),
+    ...explainOwners(inputs, status, nowMs),
+    ...explainAllocates(inputs, status),
+    ...explainClaims(inputs, status),
+    ...explainConflicts(inputs, status),
+    ...explainRefusals(inputs, nowMs),
+    ...explainStranded(inputs, status),
+    ...explainDuplicates(inputs, status),
     ...explainUnmanaged(status),
   ];
 }
 
-function explainVote(_parts: IpamStatusInputs, { vote }: IpamStatus): IpamFinding[] {
+function explainVote(_inputs: IpamStatusInputs, { vote }: IpamStatus): IpamFinding[] {
   if (vote === null) return [];
   if (!vote.elector) {
     return [
@@ -64,7 +64,7 @@ function explainVote(_parts: IpamStatusInputs, { vote }: IpamStatus): IpamFindin
   ];
 }
 
-function explainPause(parts: IpamStatusInputs, { pauseReason: held }: IpamStatus): IpamFinding[] {
+function explainPause(inputs: IpamStatusInputs, { pauseReason: held }: IpamStatus): IpamFinding[] {
   switch (held) {
     case null:
       return [];
@@ -75,7 +75,7 @@ function explainPause(parts: IpamStatusInputs, { pauseReason: held }: IpamStatus
         ),
       ];
     case 'checking': {
-      const names = [...parts.handshakes.awaited].map((peer) => parts.peers.describe(peer));
+      const names = [...inputs.handshakes.awaited].map((peer) => inputs.peers.describe(peer));
       return [
         finding(
           `allocation is paused until these peers confirm the IP ranges of this host: ${names.slice(0, 8).join(', ')}. This normally takes milliseconds, or up to a minute if a peer is unresponsive`,
@@ -89,7 +89,7 @@ function explainPause(parts: IpamStatusInputs, { pauseReason: held }: IpamStatus
         ),
       ];
     case 'isolated': {
-      const { holdings, peers, options } = parts;
+      const { holdings, peers, options } = inputs;
       const missing = [...holdings.ring.owners()]
         .filter((peer) => peer !== options.localPeer && !peers.isReachable(peer))
         .map((peer) => peers.describe(peer));
@@ -104,18 +104,19 @@ function explainPause(parts: IpamStatusInputs, { pauseReason: held }: IpamStatus
 }
 
 /**
- * Reports unreachable range owners. A brief absence is not reported, because the owner keeps its
- * addresses.
+ * Reports range owners that are unreachable. An owner that has only been unreachable briefly is not
+ * reported, because it is likely to return.
  */
-function explainOwners(parts: IpamStatusInputs, status: IpamStatus, nowMs: number): IpamFinding[] {
-  const { peers, holdings } = parts;
+function explainOwners(inputs: IpamStatusInputs, status: IpamStatus, nowMs: number): IpamFinding[] {
+  const { peers, holdings } = inputs;
   const view = { peers, owners: holdings.ring.owners() };
   const absent = status.owners.filter(
     ({ reachable, isAbsenceExpected }) => !reachable && !isAbsenceExpected,
   );
   if (absent.length > 0 && peers.known.size <= 1) {
-    // `explainPause` already reports this case.
-    return status.pauseReason === 'isolated' ? [] : [explainIsolation(parts, absent)];
+    // If allocation is paused because this host is isolated, `explainPause` already reports the
+    // problem.
+    return status.pauseReason === 'isolated' ? [] : [explainIsolation(inputs, absent)];
   }
   return absent.flatMap(({ peer, nickname, addresses, free, unreachableMs }) => {
     const doubt = checkPeerRemovalAdvice(peer, view, nowMs);
@@ -140,7 +141,7 @@ function explainIsolation({ peers }: IpamStatusInputs, absent: IpamStatus['owner
   return finding(`${text}. Addresses already in use are not affected`, 'cut-off');
 }
 
-function explainAllocates(parts: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
+function explainAllocates(inputs: IpamStatusInputs, status: IpamStatus): IpamFinding[] {
   if (status.entries.length === 0 || status.pauseReason !== null) return [];
   const waiting = new Map<string, { subnet: Cidr; idents: string[] }>();
   for (const { ident, subnet } of status.pendingAllocates) {
@@ -152,7 +153,7 @@ function explainAllocates(parts: IpamStatusInputs, status: IpamStatus): IpamFind
   return [...waiting].slice(0, MAX_PER_CATEGORY).map(([key, { subnet, idents }]) => {
     const who = idents.slice(0, 3).join(', ') + (idents.length > 3 ? ', …' : '');
     const text = `${idents.length} request(s) waiting for a free address in ${key} (${who})`;
-    return finding(`${text}: ${describeDistribution(parts, subnet)}`, 'none-free');
+    return finding(`${text}: ${describeDistribution(inputs, subnet)}`, 'none-free');
   });
 }
 

@@ -21,23 +21,23 @@ import type { KeyBook, SignatureCheck } from '../mesh/members/key-book.js';
 /** Name of the IPAM gossip channel, as defined by Weave Net 2. */
 export const IPAM_CHANNEL = 'IPallocation';
 /**
- * Identifier used when the caller does not know the workload. The allocation is then stored under
- * the address itself.
+ * The identifier to use when the caller does not know which workload an address is for. Such an
+ * allocation is stored with the IP address as its identifier.
  */
 export const ANONYMOUS_IDENT = '_';
 /** Identifier of the host's own addresses on the bridge. */
 export const EXPOSE_IDENT = 'weave:expose';
 /**
- * Prefix of virtual machine identifiers, followed by the MAC address. VMs can migrate between
- * hosts.
+ * Prefix of a virtual machine's identifier. The rest of the identifier is the VM's MAC address,
+ * which stays the same when the VM migrates to another host.
  */
 export const VM_IDENT_PREFIX = 'mac:';
 
 /** How the allocation range is initially divided among peers. */
 export type IpamInit =
   /**
-   * Peers vote on the split. `peers` is the expected peer count. If it is null or 0, it is
-   * estimated from the connection targets.
+   * Peers use Paxos to agree on how to divide the range. `peers` is the expected number of peers.
+   * If that is null or 0, the number is estimated from the connection targets.
    */
   | { readonly mode: 'consensus'; readonly peers: number | null }
   /** Every peer divides the range among the same fixed list of peers, without communicating. */
@@ -48,7 +48,10 @@ export type IpamInit =
 export interface IpamOptions {
   readonly localPeer: PeerName;
   readonly nickname: string;
-  /** Random non-zero ID of this voter. A UID restored from a snapshot takes precedence. */
+  /**
+   * A random, non-zero ID that identifies this peer in Paxos. A UID restored from a snapshot takes
+   * precedence.
+   */
   readonly uid: bigint;
   /**
    * The allocation range (`--ipalloc-range`): a network of at least 4 addresses with no host bits
@@ -62,9 +65,8 @@ export interface IpamOptions {
   readonly defaultSubnet: Cidr;
   readonly init: IpamInit;
   /**
-   * How long a peer must be unreachable before a majority may take over its ranges
-   * (`--ipalloc-reclaim-after`, at least 5 minutes). If null, ranges are only taken over through
-   * `takeOver`.
+   * How long a peer must be unreachable before a majority may take over its ranges automatically
+   * (`--ipalloc-reclaim-after`, at least 5 minutes). Null disables automatic takeover.
    */
   readonly reclaimAfterMs: number | null;
 }
@@ -85,7 +87,10 @@ export interface IpamMeshView {
    * Returns whether a unicast can currently be routed to the peer. Always true for the local peer.
    */
   isReachable(peer: PeerName): boolean;
-  /** Returns the number of connection targets, excluding this host. Used to estimate the quorum. */
+  /**
+   * Returns the number of peers that this router is configured to connect to, excluding itself. The
+   * Paxos quorum is estimated from this number.
+   */
   targetCount(): number;
   /** Returns whether another live host may have the same peer name. */
   isCloned(): boolean;
@@ -120,13 +125,16 @@ export interface PeerRemovalOptions {
   /** Whether to proceed without agreement from a majority of range owners. */
   readonly force: boolean;
   /**
-   * Whether an orchestrator such as Kubernetes has deleted the host, which skips the minimum
-   * absence time.
+   * Whether an orchestrator such as Kubernetes has deleted the host. If so, the peer can be removed
+   * without waiting for it to have been unreachable for the minimum time.
    */
   readonly isDeleted?: boolean;
 }
 
-/** Identifies a request until its `complete` action. IDs are positive and never reused. */
+/**
+ * Identifies an allocator request, and matches it to the `complete` action that carries its result.
+ * IDs are positive and never reused.
+ */
 export type RequestId = number;
 
 export interface AllocateRequest {
@@ -147,14 +155,14 @@ export interface ClaimRequest {
   readonly cidr: Cidr;
   readonly watched: boolean;
   /**
-   * Whether to report success immediately if the address's owner is unknown or unreachable. The
-   * allocator keeps requesting the address, and a later denial appears in `explain` and the
-   * metrics.
+   * Whether to report success immediately if the peer that owns the address is unknown or
+   * unreachable. The allocator keeps requesting the address. If the owner later refuses, the
+   * conflict is reported by `explain` and in the metrics.
    */
   readonly optimistic: boolean;
   /**
-   * Whether other workloads may use the same address, which skips the duplicate check. Only allowed
-   * outside the allocation range.
+   * Whether other workloads may use the same address. If so, the check for duplicates is skipped.
+   * Anycast addresses must be outside the allocation range.
    */
   readonly anycast?: boolean;
 }
@@ -176,8 +184,8 @@ export type IpamResult =
       readonly request: 'allocate';
       readonly cidr: Cidr;
       /**
-       * Whether the address was newly allocated. If so, the caller must free it when the client has
-       * disconnected.
+       * Whether the address was newly allocated. If so, and the API client has already
+       * disconnected, the caller must free the address.
        */
       readonly fresh: boolean;
     }
@@ -226,7 +234,7 @@ export interface RingEntry {
    */
   readonly token: Ipv4;
   readonly peer: PeerName;
-  /** 32-bit version, incremented on every change. */
+  /** The entry's 32-bit version number, incremented on every change. */
   readonly version: number;
   /** Number of free addresses that the owner last reported. This is only a hint. */
   readonly free: number;
@@ -238,7 +246,10 @@ export interface RingState {
   readonly end: number;
   /** Entries sorted by token. Empty until the range has been divided. */
   readonly entries: readonly RingEntry[];
-  /** The initial owners, in ascending order. Rings with different seeds cannot be merged. */
+  /**
+   * The peers among which the range was initially divided, sorted by name. Rings with different
+   * seeds cannot be merged.
+   */
   readonly seeds: readonly PeerName[];
 }
 
@@ -268,7 +279,10 @@ export interface IpamSnapshot {
   readonly vote: string | null;
   /** The Paxos UID in decimal, stored so that a voter keeps its identity across restarts. */
   readonly uid: string;
-  /** The shortest automatic takeover delay known to this peer. See `IpamOptions.reclaimAfterMs`. */
+  /**
+   * The shortest delay before automatic takeover that is configured on any known peer. See
+   * `IpamOptions.reclaimAfterMs`.
+   */
   readonly reclaimAfterMs: number | null;
 }
 
@@ -370,7 +384,10 @@ export interface IpamStatus {
   readonly defaultSubnet: Cidr;
   /** Number of addresses allocated from local ranges. */
   readonly activeAddresses: number;
-  /** Progress of the initial consensus, or null if this peer is not waiting for one. */
+  /**
+   * Progress of the Paxos vote on the initial division of the range, or null if this peer is not
+   * waiting for that vote.
+   */
   readonly vote: {
     readonly elector: boolean;
     readonly knownNodes: number;
@@ -409,7 +426,7 @@ export interface IpamStatus {
   readonly pauseReason: AllocationPauseReason | null;
 }
 
-/** Values of the IPAM gauge metrics. The first six also exist in Weave Net 2. */
+/** Values of the IPAM gauge metrics. The first six fields correspond to metrics of Weave Net 2. */
 export interface IpamGauges {
   readonly localUsed: number;
   readonly max: number;
@@ -426,7 +443,8 @@ export interface IpamGauges {
 }
 
 /**
- * The allocator's state machine. It is an interface so that the API can be tested without a ring.
+ * The allocator's state machine. It is declared as an interface so that API tests can substitute a
+ * fake allocator.
  */
 export interface IpamStateMachine extends GossipChannel {
   /**
@@ -443,8 +461,8 @@ export interface IpamStateMachine extends GossipChannel {
   ): RestoreOutcome;
 
   /**
-   * Requests an address. Like `claim`, `prime` and `takeOver`, it results in exactly one `complete`
-   * action.
+   * Requests an address. The result is delivered later in exactly one `complete` action, as it is
+   * for `claim`, `prime` and `takeOver`.
    */
   allocate(request: AllocateRequest, nowMs: number): RequestId;
   claim(request: ClaimRequest, nowMs: number): RequestId;
@@ -486,15 +504,15 @@ export interface IpamStateMachine extends GossipChannel {
   holderOf(address: Ipv4): string | null;
 
   /**
-   * Returns up to `count` free local addresses after `after`. These are likely to be allocated
-   * next.
+   * Returns up to `count` free addresses in the local ranges that are higher than `after`. These
+   * addresses are likely to be allocated next.
    */
   nextFree(after: Ipv4, count: number): readonly Ipv4[];
   /**
    * Records that a device answers ARP requests for an address that no allocator assigned to it.
    * Returns false if the report is ignored because too many such addresses are already recorded.
    */
-  recordUnmanaged(stranger: UnmanagedAddressStatus, nowMs: number): boolean;
+  recordUnmanaged(unmanaged: UnmanagedAddressStatus, nowMs: number): boolean;
   /** Returns all recorded unmanaged addresses. The caller should probe them again periodically. */
   unmanagedAddresses(): readonly UnmanagedAddressStatus[];
   /** Forgets an unmanaged address that no longer answers ARP requests. */
@@ -517,10 +535,10 @@ export interface IpamStateMachine extends GossipChannel {
   handlePeersChanged(nowMs: number): void;
 
   /**
-   * Handles a process stall or host suspend that lasted long enough for peers to time out.
-   * Allocation pauses until another owner confirms the local ranges.
-   * @param isCertain False if the only evidence is a wall-clock step. The pause then has a short
-   *   timeout.
+   * Handles a process stall or host suspend that lasted long enough for peer connections to time
+   * out. Allocation pauses until another range owner confirms the local ranges.
+   * @param isCertain False if the only evidence of a stall is a jump in the wall clock. In that
+   *   case the pause has a short timeout.
    */
   handleStall(nowMs: number, isCertain: boolean): void;
 

@@ -18,7 +18,10 @@ export interface AllocationGateInputs {
   readonly isCloned: boolean;
   /** Peers that own ranges in the ring. */
   readonly owners: ReadonlySet<PeerName>;
-  /** The automatic takeover delay (T), or null if automatic takeover is disabled. */
+  /**
+   * How long a peer must be unreachable before its ranges are taken over automatically, or null if
+   * automatic takeover is disabled.
+   */
   readonly reclaimAfterMs: number | null;
   /** Connected peers that have not confirmed the local ranges yet. */
   readonly awaited: ReadonlySet<PeerName>;
@@ -55,14 +58,14 @@ export class AllocationGate {
   }
 
   /**
-   * Pauses allocation because the local ranges may have been taken over. `forMs` limits the pause
-   * if no other owner is reachable.
+   * Pauses allocation until another range owner confirms that the local ranges have not been taken
+   * over. `forMs` is the maximum duration of the pause if no other owner is reachable.
    */
   requireConfirmation(nowMs: number, forMs: number): void {
     this.#confirmDeadlineMs = nowMs + forMs;
   }
 
-  /** Re-evaluates the pause. Returns whether `reason` changed. */
+  /** Re-evaluates whether allocation is paused. Returns whether the pause reason changed. */
   update(view: AllocationGateInputs, nowMs: number): boolean {
     const before = this.#reason;
     this.#reason = this.#next(view, nowMs);
@@ -85,8 +88,8 @@ export class AllocationGate {
     if (!owners.has(this.#localPeer)) return null;
     const majorityMissingMs = nowMs - this.#lastMajorityMs;
     if (reclaimAfterMs !== null && majorityMissingMs >= reclaimAfterMs / 2) {
-      // The majority may take over our ranges before we reconnect, so require a confirmation
-      // afterwards.
+      // The majority may take over the local ranges before this peer reconnects, so require the
+      // ranges to be confirmed after reconnecting.
       this.requireConfirmation(nowMs, 0);
       return 'isolated';
     }

@@ -15,8 +15,8 @@ import type {
 
 export class IpamActionQueue {
   /**
-   * BOUNDED by the actions that one input produces, because the caller drains the queue after each
-   * input.
+   * The queued actions. BOUNDED by the number of actions that one input produces, because the
+   * caller drains the queue after each input.
    */
   #actions: IpamAction[] = [];
   #next = 0;

@@ -99,8 +99,8 @@ export class RingGossip {
     const votes = ring.isEmpty ? (election.knowledge ?? []) : [];
     const order = (a: PaxosNodeEntry, b: PaxosNodeEntry): number =>
       a.node.name - b.node.name || Number(a.node.uid - b.node.uid);
-    // Exclude nicknames. Peers may disagree about them, and connected peers announce their own in
-    // the topology.
+    // Exclude nicknames from the digest. Peers may have different nicknames on record, and the
+    // topology already distributes the nicknames of connected peers.
     const nothing = { nowSeconds: 0n, nicknames: new Map(), paxos: null, ring: null };
     // Cache the ring's digest, because it is requested often and a large ring is slow to encode.
     if (this.#ringDigest.revision !== ring.revision) {
@@ -108,13 +108,13 @@ export class RingGossip {
       const digest = digest64(encodeIpamState({ ...nothing, ring: all, v3: null }));
       this.#ringDigest = { revision: ring.revision, digest };
     }
-    const healing = {
+    const v3Fields = {
       v3Peers: new Set([...peers.v3Peers].sort((a, b) => a - b)),
       reclaimAfterMs: peers.reclaimAfterMs,
       ballot: null,
       claim: null,
     };
-    const others = encodeIpamState({ ...nothing, paxos: [...votes].sort(order), v3: healing });
+    const others = encodeIpamState({ ...nothing, paxos: [...votes].sort(order), v3: v3Fields });
     return this.#ringDigest.digest ^ digest64(others);
   }
 
@@ -177,22 +177,22 @@ export class RingGossip {
   }
 
   /**
-   * Sends a state without a ring, which prompts both legacy and v3 peers to reply. The message
-   * describes only this host, so it stays small and can be reused when thousands of peers connect
-   * simultaneously.
+   * Sends an IPAM state without a ring, which prompts both legacy and v3 peers to reply. The
+   * message describes only this host, so it is small. Its encoding is reused when thousands of
+   * peers connect simultaneously.
    */
   ping(to: PeerName, nowMs: number): void {
     if (this.#ping?.atMs !== nowMs) {
       const { peers } = this.#deps;
       const nicknames = new Map([[this.#localPeer, peers.nicknameOf(this.#localPeer)]]);
       const { reclaimAfterMs } = peers;
-      const healing = {
+      const v3Fields = {
         v3Peers: new Set([this.#localPeer]),
         reclaimAfterMs,
         ballot: null,
         claim: null,
       };
-      const state = { ...this.#state(nowMs, null), nicknames, paxos: [], ring: null, v3: healing };
+      const state = { ...this.#state(nowMs, null), nicknames, paxos: [], ring: null, v3: v3Fields };
       this.#ping = { atMs: nowMs, payload: encodeUnicast({ type: 'ring-update', state }) };
     }
     this.#deps.outbox.unicast(to, this.#ping.payload);
@@ -210,21 +210,22 @@ export class RingGossip {
   #state(nowMs: number, ballot: TakeoverMessage | null): IpamGossipState {
     const { peers, holdings, election, handshakes, signatures } = this.#deps;
     const { ring } = holdings;
-    const { v3Peers: healers, reclaimAfterMs } = peers;
-    const word = ring.isEmpty ? null : signatures.signClaim(handshakes.claims.localClaim);
+    const { v3Peers, reclaimAfterMs } = peers;
+    const claim = ring.isEmpty ? null : signatures.signClaim(handshakes.claims.localClaim);
     return {
       nowSeconds: BigInt(Math.floor(nowMs / 1000)),
       nicknames: peers.nicknames,
       paxos: ring.isEmpty ? election.knowledge : null,
       ring: ring.isEmpty ? null : { ...ring.state, peer: this.#localPeer },
-      v3: { v3Peers: healers, reclaimAfterMs, ballot, claim: word },
+      v3: { v3Peers, reclaimAfterMs, ballot, claim },
     };
   }
 
   #handleState(state: IpamGossipState, sender: PeerName, delivery: Delivery, nowMs: number): void {
     const { peers, holdings, election, handshakes, signatures, count } = this.#deps;
-    // A peer with a host key never sends a legacy state. Broadcasts are exempt, because a legacy
-    // relay substitutes its own state under the source's name.
+    // A peer with a host key never sends a state in the legacy format, so such a message is forged.
+    // Broadcasts are exempt, because a legacy peer that relays a broadcast replaces the payload
+    // with its own state.
     if (state.v3 === null && delivery !== 'broadcast' && signatures.hasKey(sender)) {
       count('ipam-messages-forged');
       return;
@@ -232,30 +233,33 @@ export class RingGossip {
     peers.learnNicknames(state.nicknames);
     if (state.v3 === null && delivery !== 'broadcast') peers.markLegacy(sender);
     if (state.v3 !== null) {
-      // A v3 relay also substitutes its own state under the source's name, so a broadcast's author
-      // is unknown.
+      // The author of a broadcast state is unknown, because each peer that relays a broadcast
+      // replaces the payload with its own state.
       const speaker = delivery === 'broadcast' ? null : sender;
       const isNew = peers.learnV3Peers(state.v3.v3Peers, speaker);
       peers.learnReclaim(state.v3.reclaimAfterMs);
       if (isNew) handshakes.retry(nowMs);
     }
-    const word = state.v3?.claim ?? null;
+    const claim = state.v3?.claim ?? null;
     const writer = state.ring?.peer ?? UNKNOWN_PEER;
-    if (word !== null && handshakes.isNewClaim(writer, word)) {
-      if (signatures.verifyClaim(writer, word, nowMs)) handshakes.handleClaim(writer, word, nowMs);
+    if (claim !== null && handshakes.isNewClaim(writer, claim)) {
+      if (signatures.verifyClaim(writer, claim, nowMs))
+        handshakes.handleClaim(writer, claim, nowMs);
       else count('ipam-messages-forged');
     }
     const hasRing = !holdings.ring.isEmpty;
     if (state.ring !== null) this.#handleRing(state as StateWithRing, sender, delivery, nowMs);
     else {
-      // Skip broadcasts, because a legacy relay substitutes its own state under the source's name.
+      // Don't attribute a broadcast state to the sender, because a legacy peer that relays a
+      // broadcast replaces the payload with its own state.
       if (delivery !== 'broadcast') handshakes.handleState(sender, 0n, null, nowMs);
       if (delivery === 'unicast') handshakes.handlePing(sender, nowMs);
       const isAddressed = delivery !== 'gossip';
-      // A ping is not a vote. Observers and peers with a different allocation range also send
-      // pings.
+      // Don't count the sender of a ping as a Paxos voter. Observers and peers with a different
+      // allocation range also send pings.
       const isPing = delivery === 'unicast' && state.paxos?.length === 0;
-      // Only legacy peers need the ring here. A v3 peer requests it during the handshake.
+      // Reply with the ring only to a legacy peer. A v3 peer requests the ring during the range
+      // handshake.
       if (hasRing && isAddressed && !(handshakes.isOn && state.v3 !== null)) {
         this.sendRing(sender, nowMs);
       } else if (hasRing || isPing) return;
@@ -265,7 +269,7 @@ export class RingGossip {
   }
 
   #handleRing(
-    { ring, v3: healing }: StateWithRing,
+    { ring, v3: v3Fields }: StateWithRing,
     sender: PeerName,
     delivery: Delivery,
     nowMs: number,
@@ -273,12 +277,16 @@ export class RingGossip {
     const { holdings, onRingChanged, handshakes, signatures } = this.#deps;
     const writer = ring.peer === 0 ? sender : ring.peer;
     const id = ringId(ring);
-    const isLegacy = healing === null && !signatures.hasKey(writer);
+    const isLegacy = v3Fields === null && !signatures.hasKey(writer);
     if (isLegacy || writer === sender) handshakes.handleState(writer, id, ring, nowMs);
     handshakes.noteOwner(writer, (address) => findOwnerInRing(ring, address));
-    const own = holdings.ring;
-    const isOther = !own.isEmpty && id !== own.id && own.seeds.length > 0 && ring.seeds.length > 0;
-    if (!isSameRange(ring, own.range) && handshakes.isOn) {
+    const localRing = holdings.ring;
+    const isOther =
+      !localRing.isEmpty &&
+      id !== localRing.id &&
+      localRing.seeds.length > 0 &&
+      ring.seeds.length > 0;
+    if (!isSameRange(ring, localRing.range) && handshakes.isOn) {
       this.refuseRange(writer, ring, nowMs);
       return;
     }
@@ -287,7 +295,7 @@ export class RingGossip {
       return;
     }
     if (handshakes.claims.preferredRing(nowMs) === id) this.#adoptRing(ring, writer, nowMs);
-    else if (isLegacy && handshakes.claims.hasLegacyPeers(own.id))
+    else if (isLegacy && handshakes.claims.hasLegacyPeers(localRing.id))
       this.#mergeRing(ring, sender, nowMs);
     if (holdings.ring.id === id) onRingChanged(nowMs, true);
   }
@@ -321,8 +329,8 @@ export class RingGossip {
   }
 
   /**
-   * Merges a received ring. `isFirstHand` is true if it came directly from the neighbour that wrote
-   * it.
+   * Merges a received ring. `isFirstHand` is true if the ring is the sending neighbour's own copy,
+   * rather than a relayed copy.
    */
   #mergeRing(ring: ReceivedRing, sender: PeerName, nowMs: number, isFirstHand = false): void {
     const { holdings, onRingChanged } = this.#deps;

@@ -17,23 +17,25 @@ export interface IpamSnapshotInputs {
   readonly reclaimAfterMs: number | null;
 }
 
-export function takeSnapshot(parts: IpamSnapshotInputs): IpamSnapshot {
-  return { ...snapshotWithoutAllocations(parts), owned: parts.holdings.owned.snapshot() };
+export function takeSnapshot(inputs: IpamSnapshotInputs): IpamSnapshot {
+  return { ...snapshotWithoutAllocations(inputs), owned: inputs.holdings.owned.snapshot() };
 }
 
 /** Returns a snapshot of everything except the allocations. */
-export function snapshotWithoutAllocations(parts: IpamSnapshotInputs): Omit<IpamSnapshot, 'owned'> {
-  const { ring } = parts.holdings;
+export function snapshotWithoutAllocations(
+  inputs: IpamSnapshotInputs,
+): Omit<IpamSnapshot, 'owned'> {
+  const { ring } = inputs.holdings;
   return {
-    localPeer: parts.localPeer,
+    localPeer: inputs.localPeer,
     universe: { start: ring.range.start, end: ring.range.end },
     ring: {
       seeds: ring.seeds,
       entries: ring.entries.map(({ token, peer, version, free }) => [token, peer, version, free]),
     },
-    vote: parts.vote,
-    uid: parts.uid.toString(),
-    reclaimAfterMs: parts.reclaimAfterMs,
+    vote: inputs.vote,
+    uid: inputs.uid.toString(),
+    reclaimAfterMs: inputs.reclaimAfterMs,
   };
 }
 
@@ -44,7 +46,7 @@ export function snapshotWithoutAllocations(parts: IpamSnapshotInputs): Omit<Ipam
 export function mergeIpamChanges(earlier: IpamChange | null, later: IpamChange): IpamChange {
   if (earlier === null) return later;
   const holders = earlier.holders as Map<string, StoredAllocation | null>;
-  for (const [ident, holder] of later.holders) holders.set(ident, holder);
+  for (const [ident, allocation] of later.holders) holders.set(ident, allocation);
   return { head: later.head ?? earlier.head, holders, snapshot: later.snapshot };
 }
 

@@ -36,12 +36,12 @@ export interface IpamStatusInputs {
   readonly strangers: UnmanagedAddresses;
 }
 
-export function buildIpamStatus(parts: IpamStatusInputs, nowMs: number): IpamStatus {
-  const { options, peers, holdings, requests, election } = parts;
+export function buildIpamStatus(inputs: IpamStatusInputs, nowMs: number): IpamStatus {
+  const { options, peers, holdings, requests, election } = inputs;
   const { ring, space, conflicts } = holdings;
   const { awaiting } = election;
   return {
-    summary: summarize(parts),
+    summary: summarize(inputs),
     universe: options.universe,
     universeAddresses: cidrSize(options.universe),
     defaultSubnet: options.defaultSubnet,
@@ -61,7 +61,7 @@ export function buildIpamStatus(parts: IpamStatusInputs, nowMs: number): IpamSta
       known: peers.known.has(range.peer),
       version: range.version,
     })),
-    owners: listOwners(parts, nowMs),
+    owners: listOwners(inputs, nowMs),
     pendingClaims: [...requests.claims.values()].map(({ ident, cidr }) => ({ ident, cidr })),
     pendingAllocates: [...requests.allocates.values()].map(({ ident, subnet }) => ({
       ident,
@@ -69,16 +69,16 @@ export function buildIpamStatus(parts: IpamStatusInputs, nowMs: number): IpamSta
     })),
     conflicts: conflicts.status(nowMs),
     stranded: listStrandedAddresses(holdings),
-    duplicates: listDuplicates(parts),
-    moved: listShared(parts).filter((one) => isMigration(one, parts)),
-    unmanaged: listUnmanaged(parts),
-    conflict: describeAddressConflict(parts),
-    pauseReason: parts.hold.reason,
+    duplicates: listDuplicates(inputs),
+    moved: listShared(inputs).filter((one) => isMigration(one, inputs)),
+    unmanaged: listUnmanaged(inputs),
+    conflict: describeAddressConflict(inputs),
+    pauseReason: inputs.hold.reason,
   };
 }
 
-export function buildIpamGauges(parts: IpamStatusInputs): IpamGauges {
-  const { options, peers, holdings, requests } = parts;
+export function buildIpamGauges(inputs: IpamStatusInputs): IpamGauges {
+  const { options, peers, holdings, requests } = inputs;
   const { ring, space, owned, conflicts } = holdings;
   const unreachable = new Set<PeerName>();
   let lost = 0;
@@ -97,23 +97,23 @@ export function buildIpamGauges(parts: IpamStatusInputs): IpamGauges {
     pendingClaims: requests.claims.size,
     conflicts: conflicts.size,
     stranded: owned.stranded.size,
-    duplicates: listDuplicates(parts).length,
+    duplicates: listDuplicates(inputs).length,
     ringEntries: ring.entries.length,
   };
 }
 
-function summarize(parts: IpamStatusInputs): string {
-  const { peers, holdings, requests, election, hold } = parts;
+function summarize(inputs: IpamStatusInputs): string {
+  const { peers, holdings, requests, election, hold } = inputs;
   const { ring } = holdings;
   const { reason: held } = hold;
-  const conflict = describeAddressConflict(parts);
+  const conflict = describeAddressConflict(inputs);
   if (conflict !== null) return `${conflict} - see 'weave ipam check'`;
   if (!ring.isEmpty) {
     if (![...ring.owners()].some((peer) => peers.known.has(peer))) {
       return "all IP ranges owned by unreachable peers - see 'weave ipam check'";
     }
-    // Of the pause reasons, only isolation is shown, because it persists and needs an operator's
-    // attention.
+    // The summary only mentions a pause that is caused by isolation. Unlike other pauses, it
+    // persists and needs an operator's attention.
     if (held === 'isolated') return 'allocation paused: most range owners are unreachable';
     return requests.allocates.size > 0 ? 'waiting for IP(s) to become available' : 'ready';
   }
@@ -159,9 +159,9 @@ export function listStrandedAddresses({ owned, ring }: AllocationState): Strande
  * Returns a summary of current conflicts (`addresses conflict with HOST: …`), or null if there are
  * none.
  */
-export function describeAddressConflict(parts: IpamStatusInputs): string | null {
-  const { peers, holdings } = parts;
-  const duplicates = listDuplicates(parts);
+export function describeAddressConflict(inputs: IpamStatusInputs): string | null {
+  const { peers, holdings } = inputs;
+  const duplicates = listDuplicates(inputs);
   const { conflicts } = holdings;
   const others = [...new Set([...duplicates.map(({ peer }) => peer), ...conflicts.peers])];
   if (others.length === 0) return null;
@@ -183,8 +183,8 @@ export function describeAddressConflict(parts: IpamStatusInputs): string | null 
   return `addresses conflict with ${names.join(', ')}${rest}: ${reason}`;
 }
 
-const listDuplicates = (parts: IpamStatusInputs): DuplicateAddressStatus[] =>
-  listShared(parts).filter((one) => !isMigration(one, parts));
+const listDuplicates = (inputs: IpamStatusInputs): DuplicateAddressStatus[] =>
+  listShared(inputs).filter((one) => !isMigration(one, inputs));
 
 /**
  * Returns whether a duplicate is caused by a VM migration. The previous host may still hold the
@@ -199,10 +199,10 @@ const isMigration = (
 
 /**
  * Lists the local addresses that are also in use elsewhere. A v3 peer reports which workload uses
- * the address, but a legacy peer only reports that it is taken.
+ * the address, whereas a legacy peer only reports that the address is in use.
  */
-function listShared(parts: IpamStatusInputs): DuplicateAddressStatus[] {
-  const { holdings, handshakes, strangers } = parts;
+function listShared(inputs: IpamStatusInputs): DuplicateAddressStatus[] {
+  const { holdings, handshakes, strangers } = inputs;
   const { owned, ring } = holdings;
   const shared = handshakes.shared.list();
   const denied = [...owned.stranded]

@@ -11,15 +11,15 @@ import {
 
 export interface IpamTuning {
   /**
-   * Minimum interval between free count updates. A range that runs out or regains free space is
-   * reported immediately.
+   * Minimum interval between updates of the free-address counts in the ring. A range that becomes
+   * exhausted, or stops being exhausted, is updated immediately.
    */
   readonly freeReportMs: number;
   /** How long to wait for other owners to confirm the local ranges after a restart. */
   readonly startHoldMs: number;
   /**
-   * How long to wait for confirmation after a stall. It is longer, because peers may be slow to
-   * reconnect.
+   * How long to wait for other owners to confirm the local ranges after a process stall. This is
+   * longer than `startHoldMs`, because peers may be slow to reconnect.
    */
   readonly standstillHoldMs: number;
   /**
@@ -32,7 +32,10 @@ export interface IpamTuning {
    * records and network policies on other hosts may still associate them with their previous owner.
    */
   readonly restingAddresses: number;
-  /** Maximum size of the block that is donated around a claimed address. */
+  /**
+   * Maximum number of addresses to donate when another peer claims a single address in a local
+   * range.
+   */
   readonly claimBlockSize: number;
   /** Amount by which a takeover increments the versions of ring entries. */
   readonly takeOverIncrement: number;

@@ -1,4 +1,6 @@
-/** The interface through which the API, the CNI and other features attach workloads. */
+/**
+ * The interface through which the HTTP API, the CNI service and other features attach workloads.
+ */
 import type {
   AddressesReply,
   AttachmentView,
@@ -11,8 +13,8 @@ export interface AttachOptions {
   /** Whether the requested addresses may also be in use elsewhere. */
   readonly anycast?: boolean;
   /**
-   * Valid, fully qualified DNS names to register. Names outside the overlay's domain are ignored.
-   * If null, not even the container's own name is registered.
+   * The valid, fully qualified DNS names to register. Names outside the overlay's domain are
+   * ignored. If null, no name is registered, including the name derived from the container.
    */
   readonly names?: readonly string[] | null;
   /** The /etc/hosts entries to restore when the container restarts. See `AttachRequest`. */
@@ -44,8 +46,8 @@ export interface AttachControl {
     options: AttachOptions & CallOptions,
   ): Promise<readonly string[]>;
   /**
-   * Makes this host the workload's default gateway and DNS server. Returns a warning if that does
-   * not give the workload external access, or null.
+   * Makes this host the workload's default gateway and DNS server. Returns a warning if the
+   * workload still cannot reach external networks, and null otherwise.
    */
   configureGateway(target: string, options: CallOptions): Promise<string | null>;
   /** Removes addresses from a workload, and returns the ones that were removed. */

@@ -36,8 +36,8 @@ import type { WorkloadStore } from './registry/workload-store.js';
 import type { VmService } from './vms/vm-service.js';
 
 /**
- * How long to wait for a gateway address for this host, after the workload has received its own
- * address.
+ * How long to wait for this host to be allocated an address that a newly attached workload can use
+ * as its gateway.
  */
 const GATEWAY_TIMEOUT_MS = 5_000;
 
@@ -78,8 +78,8 @@ export class AttachService implements AttachControl {
   readonly #addressing: AddressAssigner;
   readonly reconciler: WorkloadReconciler;
   /**
-   * Lists the attachments. Concurrent calls share one scan, because any local user can call this at
-   * any rate.
+   * Lists the attachments. Concurrent calls share a single scan of the host's interfaces, because
+   * any local user can request the list without a rate limit.
    */
   readonly list = singleFlight(() => this.#list());
 
@@ -161,8 +161,8 @@ export class AttachService implements AttachControl {
       if (!(error instanceof RequestError)) throw error;
       return `${target} has no default route or DNS server: ${error.message}`;
     } finally {
-      // Record the routes even on failure, so that they are added once this host has an address in
-      // the subnet.
+      // Record the routes even if this host could not get a gateway address. They are installed
+      // later, once the host has an address in the workload's subnet.
       if (!workloads.registry.usesHostGateway(id)) workloads.setRoutes(id, DEFAULT_ROUTES);
     }
     await this.reconciler.check();
@@ -198,14 +198,14 @@ export class AttachService implements AttachControl {
     const { host } = this.#deps;
     const bridge = await host.bridgeState();
     const mac = formatMac(bridge.mac);
-    const own = { target: EXPOSE_IDENT, container: null, mac, cidrs: bridge.cidrs };
+    const hostAttachment = { target: EXPOSE_IDENT, container: null, mac, cidrs: bridge.cidrs };
     const machines = this.#deps.machines?.list() ?? [];
-    // A container attached by another tool appears both as a workload and as a VM, so list it only
-    // once.
+    // A container that another tool attached to the bridge is detected both as a workload and as a
+    // VM. List it only once.
     const known = new Set(machines.map((machine) => machine.mac));
     const workloads = (await this.listWorkloads()).filter((one) => !known.has(one.mac));
     return [
-      own,
+      hostAttachment,
       ...workloads.map(({ target, container, mac, cidrs }) => ({ target, container, mac, cidrs })),
       ...machines,
     ];
@@ -243,8 +243,8 @@ export class AttachService implements AttachControl {
   }
 
   /**
-   * Removes outdated exposed addresses at startup. An automatic address is removed if `--no-expose`
-   * is set, and an address from the previous range is replaced.
+   * Removes outdated addresses from the bridge at startup. An automatically assigned address is
+   * removed if `--no-expose` is set. An address from the previous allocation range is replaced.
    */
   async removeOutdatedExposures(previousRange: Cidr | null): Promise<void> {
     const { exposesItself, ipam } = this.#config;

@@ -49,7 +49,7 @@ import { type LoopListener, watchLoops } from './vms/bridge-loop-watch.js';
 import { DhcpService } from './vms/dhcp-service.js';
 import { VmService } from './vms/vm-service.js';
 
-// The router needs these two while it sets up the host, before this feature starts.
+// The router needs these exports to set up the host, before this feature starts.
 export { IpamFileStore } from './addresses/ipam-store.js';
 export { checkRangeOverlap } from './addresses/range-overlap.js';
 export { createContainerEngines } from './registry/container-engines.js';
@@ -75,18 +75,19 @@ export interface WorkloadsDeps {
   readonly peering: {
     readonly mesh: Mesh;
     readonly runner: Pick<MeshRunner, 'status'>;
-    /** The targets whose host names don't resolve yet. */
+    /** The configured peers whose host names have not been resolved yet. */
     readonly unresolved: { readonly texts: readonly string[] };
     targetCount(): number;
   };
   /** The members of the network, or null if it has no password. */
   readonly members: Members | null;
   readonly store: StoredState<AddressesState & StoredExposures>;
-  /** The sections that other features have in `workloads.json`. */
+  /** The sections of `workloads.json` that belong to other features. */
   readonly sections: readonly StoreSection[];
   /**
-   * Each part registers its own shutdown step as it starts, instead of the feature having one
-   * `stop`. The parts of later phases must stop before the features that started in between.
+   * The router's shutdown sequence. Each component adds a step when it starts. A single `stop`
+   * method would not work, because other features start between this feature's phases, and
+   * everything must stop in reverse order.
    */
   readonly shutdown: Pick<Shutdown, 'add'>;
 }
@@ -105,7 +106,7 @@ interface WorkloadParts {
   readonly serving: Promise<void>;
 }
 
-/** The features that start later and are needed by `finishStart`. */
+/** The features that start after this feature and that `finishStart` depends on. */
 interface LaterFeatures extends Pick<RenumberDeps, 'docker' | 'cni'> {
   readonly rules: { admit(id: string): Promise<void> };
 }
@@ -121,29 +122,37 @@ export interface Workloads extends Feature, WorkloadParts {
   /** Starts the DHCP server and the renumbering of workloads whose addresses conflict. */
   finishStart(features: LaterFeatures): void;
   /**
-   * Stops the automatic assignment of the host's address. This is the first step of `weave reset`.
+   * Stops automatically assigning an overlay address to this host. This is the first step of `weave
+   * reset`.
    */
   stopExposing(): void;
-  /** Stops tracking workloads and serving names, before `weave reset` removes the interfaces. */
+  /**
+   * Stops workload tracking and the DNS server. Call this before `weave reset` removes the
+   * interfaces.
+   */
   discard(): Promise<void>;
 }
 
 /**
- * Returns the effective allocator configuration and the previous run's range, if any. The effective
- * range differs from the configured one while workloads still use an earlier range.
+ * Returns the effective IPAM configuration, and the allocation range of the previous run if there
+ * was one. The configured range is ignored while workloads still use the previous range.
  */
 export function resolveRange(
   config: { readonly ipam: IpamConfig | null; readonly kubernetes: object | null },
   { store, env }: { readonly store: StoredState<AddressesState>; readonly env: Env },
 ): { readonly ipam: IpamConfig | null; readonly previousRange: Cidr | null } {
-  // A cluster changes its range on all nodes at the same time, and restarts all pods.
+  // On Kubernetes, always use the configured range, because a cluster changes the range on all
+  // nodes together and restarts all pods.
   const range = config.kubernetes === null ? store.state.range : null;
   const { ipam, fault } = effectiveIpamConfig(config.ipam, range);
   env.health.set('allocation range', fault);
   return { ipam, previousRange: range && parseCidr(range.universe) };
 }
 
-/** Imports the name service early, so that doing so doesn't lengthen the pause of an upgrade. */
+/**
+ * Loads the name service module in advance, so that loading it does not prolong the traffic
+ * interruption during an upgrade.
+ */
 export async function preloadWorkloads({ dns }: Pick<WorkloadsConfig, 'dns'>): Promise<void> {
   if (dns !== null) await import('./names/name-service.js');
 }
@@ -157,7 +166,7 @@ export async function startWorkloads(
   const { workloads, attachments, ipam, names } = parts;
   const hostAddress = createHostAddress(config, deps, parts);
   let dhcp: DhcpService | null = null;
-  /** Updates the warnings, and returns the status from which they were derived. */
+  /** Updates the IPAM and DNS warnings, and returns the current IPAM and DNS status. */
   const review = () => {
     const status = { dns: names?.report() ?? null, ipam: ipam?.report() ?? null };
     if (status.dns !== null) updateDnsWarnings(env.health, status.dns);
@@ -178,7 +187,8 @@ export async function startWorkloads(
     watch: (loops) => {
       env.scheduler.every(5000, 'workload gateway check', () => attachments.reconciler.check());
       watchLoops(config.bridge, { env, host, facts: loops });
-      // Warnings must reach the log even if no client asks for a report.
+      // Update the warnings periodically, so that they are logged even if no client requests a
+      // status report.
       env.scheduler.every(30_000, 'IPAM and DNS health check', () => void review());
     },
     serve: async (previousRange) => {
@@ -231,9 +241,11 @@ async function startParts(config: WorkloadsConfig, deps: WorkloadsDeps): Promise
       { ...shared, runner: ipam.runner, names: names?.machines ?? null },
     );
   const serving = names?.serve() ?? Promise.resolve();
-  // The caller awaits the promise later, so a rejection until then must not count as unhandled.
+  // The caller only awaits this promise later. Prevent an earlier rejection from being reported as
+  // unhandled.
   serving.catch(() => {});
-  // The registry starts after its listeners, which read the state of the host as they start.
+  // Start the registry last, because its listeners must first subscribe and read the host's initial
+  // state.
   workloads.start();
   shutdown.add('workload registry', () => workloads.stop());
 

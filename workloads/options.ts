@@ -1,6 +1,6 @@
 /**
- * The options under the heading "Workloads" of `--help`. Those of the allocator and the name service
- * are in addresses/options.ts and names/options.ts.
+ * The options that `--help` lists under "Workloads". The IPAM and DNS options are defined in
+ * addresses/options.ts and names/options.ts.
  */
 import { flagOption, type ParsedOptions } from '../core/option-spec.js';
 import { bridgeOptions, ipv6RouterOptions } from '../host/options.js';

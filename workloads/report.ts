@@ -48,7 +48,7 @@ export function workloadsReport(status: WorkloadsStatus): ReportSection {
   };
 }
 
-/** Describes the first address of this host on the overlay, or why it has none yet. */
+/** Describes this host's first overlay address, or the reason why the host has no address yet. */
 export function describeHostAddress(
   [first]: readonly ExposureRecord[],
   automatic: Pick<HostAddressAssigner, 'isPending' | 'warning'> | null,

@@ -79,7 +79,10 @@ const exposeRequest = z.strictObject({
 
 const hideRequest = z.strictObject({ addresses: addressList });
 
-/** Returns all routes of the feature. A service that is disabled (null) has no routes. */
+/**
+ * Returns the HTTP routes for workloads, IPAM and DNS. The IPAM and DNS routes are omitted if the
+ * corresponding service is null.
+ */
 export function workloadRoutes({
   attachments,
   ipam,
@@ -139,7 +142,10 @@ function exposeRoutes(attachments: AttachControl): Route[] {
   ];
 }
 
-/** Returns the routes of Weave Net 2, with its status codes and error messages. */
+/**
+ * Returns the `/expose` HTTP routes that are compatible with Weave Net 2, including its status
+ * codes and error messages.
+ */
 function legacyExposeRoutes(attachments: AttachControl): Route[] {
   return [
     {

@@ -47,7 +47,7 @@ export interface PluginOutput {
   readonly exitCode: number;
 }
 
-/** Returns which plugin to act as, based on the name that the binary was invoked with. */
+/** Returns the plugin to run (`weave-net` or `weave-ipam`), based on the name of the executable. */
 export const pluginFromBinaryName = (path: string): CniPlugin =>
   path.endsWith('weave-ipam') ? 'weave-ipam' : 'weave-net';
 
@@ -83,7 +83,7 @@ const print = (value: object | null): PluginOutput => ({
 });
 
 function parseInput(stdin: string, command: string): Record<string, unknown> {
-  // Old runtimes send no input with VERSION.
+  // Older container runtimes send nothing on stdin for the VERSION command.
   if (command === 'VERSION' && stdin.trim() === '') return {};
   let value: unknown;
   try {

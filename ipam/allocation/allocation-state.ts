@@ -44,11 +44,14 @@ export interface AllocationStateDeps {
    * addresses in them.
    */
   readonly blocked: () => readonly AddressRange[];
-  /** Returns whether the peer itself claims to own the address. See ipam/peers/range-claims.ts. */
+  /**
+   * Returns whether the peer has itself announced that it owns the address. See
+   * ipam/peers/range-claims.ts.
+   */
   readonly isHeldBy: (peer: PeerName, address: number) => boolean;
   /**
-   * Returns whether `peer` claims the address while `silent`, its owner in the local ring, has
-   * never responded.
+   * Returns whether the claim of `peer` to the address overrides the local ring. This is the case
+   * if the owner in the local ring, `silent`, has never responded.
    */
   readonly outweighs: (peer: PeerName, silent: PeerName, address: number, nowMs: number) => boolean;
   readonly support: (nowMs: number) => OwnershipVoteResult;
@@ -64,8 +67,8 @@ type ReceivedRing = NonNullable<IpamGossipState['ring']>;
 export interface RingMergeOutcome {
   readonly isChanged: boolean;
   /**
-   * Whether another peer owns or recently owned a local range, so that peers must confirm the local
-   * ranges again.
+   * Whether another peer claims, or recently owned, one of the local ranges. If so, peers must
+   * confirm the local ranges again.
    */
   readonly isDisputed: boolean;
 }
@@ -80,7 +83,10 @@ export class AllocationState {
   #reportedAtMs = Number.NEGATIVE_INFINITY;
   /** Whether the current merge found another owner for a local range. */
   #isDisputed = false;
-  /** Whether the current merge found a conflict that the other owners have not voted on yet. */
+  /**
+   * Whether the current merge found an ownership conflict that is still awaiting the votes of the
+   * other range owners.
+   */
   #isUndecided = false;
 
   constructor(options: AllocationStateOptions, deps: AllocationStateDeps) {
@@ -92,8 +98,8 @@ export class AllocationState {
   }
 
   /**
-   * Updates the free space and the stranded addresses to match the ring. Call this after every ring
-   * change.
+   * Updates the free space to match the ring, and marks allocated addresses that are now in another
+   * peer's range as stranded. Call this after every ring change.
    */
   syncWithRing(): void {
     const lost = this.space.setOwned(this.ring.rangesOf(this.#options.localPeer));
@@ -123,8 +129,8 @@ export class AllocationState {
   }
 
   /**
-   * Transfers the local addresses that a peer is using to that peer, unless they are allocated
-   * here. Returns whether any were transferred.
+   * Transfers ownership of addresses in the local ranges to the peer that is using them. Addresses
+   * that are also allocated on this host are not transferred. Returns whether the ring changed.
    */
   transferUsed(peer: PeerName, ranges: readonly AddressRange[]): boolean {
     let isChanged = false;
@@ -144,9 +150,9 @@ export class AllocationState {
   }
 
   /**
-   * Returns whether these entries transfer a departing peer's ranges to this peer. Its workloads
-   * may still be using addresses in those ranges, and the message that lists them may have been
-   * lost.
+   * Returns whether these ring entries transfer a departing peer's ranges to this peer. The
+   * departing peer's workloads may still be using addresses in those ranges, and the message that
+   * lists those addresses may have been lost.
    */
   #inherits(entries: readonly RingEntry[]): boolean {
     const before = new Map(this.ring.entries.map((entry) => [entry.token, entry]));
@@ -159,11 +165,10 @@ export class AllocationState {
   }
 
   /**
-   * Corrects the ring of a newly joined host when two live peers claim the same addresses. The
-   * first claim received normally wins, but that claim may have been false, so the new host follows
-   * the majority of its neighbours. A host that owns ranges never does this, because other peers
-   * rely on its vote.
-   * Returns whether the local ring changed.
+   * Corrects the ring of a newly joined host when two live peers claim the same addresses. Normally
+   * the first claim received wins. Because that claim may be false, a new host instead adopts the
+   * owner that most of its neighbours report. A host that owns ranges never does this, because
+   * other peers rely on its vote. Returns whether the local ring changed.
    */
   #settleDisputes(received: ReceivedRing): boolean {
     const { isHeldBy, noteCopy, isMisled } = this.#deps;
@@ -213,8 +218,8 @@ export class AllocationState {
     });
     this.conflicts.settle(received.peer, nowMs);
     if (this.#isUndecided) this.#deps.askOwners(nowMs);
-    // A newer version of a local entry means that the state on disk was stale or the entry is
-    // forged.
+    // If a peer has a newer version of a locally owned ring entry, either the state on disk was
+    // stale or the entry is forged.
     const isStale = raised && support !== 'most';
     const isDisputed = this.#isDisputed || isStale || this.#inherits(entries);
     if (!changed && !raised) return { isChanged: isCorrected, isDisputed };
@@ -233,8 +238,8 @@ export class AllocationState {
     if (isDue) this.#reportedAtMs = nowMs;
     return this.ring.reportFree(
       (range) => this.space.countFree(range),
-      // Counting is linear in the number of free ranges, but checking for any free address is
-      // cheap.
+      // Between periodic reports, recount only if the range has run out of free addresses or has
+      // regained some. That check is much cheaper than counting.
       (before, ranges) => isDue || before > 0 !== ranges.some((r) => this.space.hasFree(r)),
     );
   }
@@ -307,8 +312,9 @@ export class AllocationState {
   }
 
   /**
-   * Returns the size of the block to donate around a claimed address. It is a small fraction of the
-   * free space, so that many remote claims cannot exhaust a small owner.
+   * Returns the size of the block to donate when a peer claims a single address. The size is a
+   * small fraction of the free space, so that repeated claims cannot exhaust a peer that owns
+   * little.
    */
   #blockSize(): number {
     const most = this.#options.tuning.claimBlockSize;
@@ -342,8 +348,9 @@ export class AllocationState {
       });
       return resolution;
     }
-    // A legacy peer took the range over while this peer was away, and will allocate from it
-    // whatever we do. Give the range up, and claim the addresses that are still in use one by one.
+    // A legacy peer took over the range while this peer was unreachable, and will allocate from it
+    // regardless. Give up the range, and individually reclaim the addresses that are still in use
+    // here.
     if (conflict.kind === 'newer') {
       count('ipam-conflicts-resolved');
       warn('IP range was taken over by a Weave Net 2 peer; giving it up', {
@@ -365,8 +372,8 @@ export class AllocationState {
   }
 
   #areBothV3(a: PeerName, b: PeerName): boolean {
-    const { v3Peers: healers } = this.#deps.peers;
-    return healers.has(a) && healers.has(b);
+    const { v3Peers } = this.#deps.peers;
+    return v3Peers.has(a) && v3Peers.has(b);
   }
 
   #reportStranded(addresses: readonly Ipv4[]): void {

@@ -35,7 +35,10 @@ import { SpaceSearches } from './space-searches.js';
 const MAX_REQUESTS = 20_000;
 /** Number of attempts after which a claim fails if the address's owner is unreachable. */
 const MAX_CLAIM_TRIES = 6;
-/** Maximum number of stranded addresses to request from their owners per tick. */
+/**
+ * Maximum number of stranded addresses (in use here, but in another peer's range) to request from
+ * their owners per tick.
+ */
 const MAX_STRANDED_REQUESTS_PER_TICK = 64;
 
 export interface PendingAllocate {
@@ -74,7 +77,7 @@ export class PendingRequests {
   readonly claims = new Map<RequestId, PendingClaim>();
   readonly allocates = new Map<RequestId, PendingAllocate>();
   readonly #searches = new SpaceSearches();
-  /** Number of locally owned addresses at the last retry. */
+  /** The number of addresses in the local ranges when pending requests were last retried. */
   #ownedCount = 0;
 
   constructor(deps: PendingRequestsDeps) {
@@ -138,8 +141,8 @@ export class PendingRequests {
    */
   retry(nowMs: number): void {
     const { usedCount, freeCount } = this.#deps.holdings.space;
-    // Local space has grown, so a space request was granted. Restart the searches in case more is
-    // needed.
+    // If the local ranges have grown, a peer has granted a space request. Reset the searches, so
+    // that more space can be requested immediately if necessary.
     if (usedCount + freeCount > this.#ownedCount) this.#searches.clear();
     this.#ownedCount = usedCount + freeCount;
     for (const id of this.primes) this.#tryPrime(id);
@@ -170,8 +173,8 @@ export class PendingRequests {
   }
 
   /**
-   * Runs every TICK_MS. Retries requests, including to peers that denied earlier and may have space
-   * now.
+   * Retries pending requests every TICK_MS. Peers that denied a request earlier are asked again,
+   * because they may have free space by now.
    */
   handleTick(nowMs: number): void {
     this.#searches.forgetDenials();
@@ -193,8 +196,9 @@ export class PendingRequests {
   }
 
   /**
-   * Requests stranded addresses from the peers that own their ranges. A v3 peer learns of them in
-   * the handshake. A legacy peer is sent one space request per address.
+   * Requests ownership of stranded addresses, which are in use here but are in another peer's
+   * range. A v3 peer is notified through the range handshake. A legacy peer is sent one space
+   * request per address.
    */
   claimStranded(nowMs: number): void {
     const { holdings, peers, handshakes } = this.#deps;
@@ -335,25 +339,25 @@ export class PendingRequests {
    */
   #tryHeld(id: RequestId, { ident, cidr, watched }: PendingClaim): boolean {
     const { holdings } = this.#deps;
-    const holder = holdings.owned.holderOf(cidr.address);
-    if (holder === undefined) return false;
+    const currentOwner = holdings.owned.holderOf(cidr.address);
+    if (currentOwner === undefined) return false;
     const inside = holdings.isInUniverse(cidr.address);
-    const anonymous = holder === formatIpv4(cidr.address);
-    if (holder === ident || ident === ANONYMOUS_IDENT) {
-      if (watched && holder === ident) holdings.owned.watch(ident);
+    const anonymous = currentOwner === formatIpv4(cidr.address);
+    if (currentOwner === ident || ident === ANONYMOUS_IDENT) {
+      if (watched && currentOwner === ident) holdings.owned.watch(ident);
       this.#complete(id, { status: 'granted', request: 'claim', fresh: false });
       return true;
     }
-    if (!inside && this.#deps.hasEnded(holder)) {
-      holdings.release(holder, cidr.address);
+    if (!inside && this.#deps.hasEnded(currentOwner)) {
+      holdings.release(currentOwner, cidr.address);
       return false;
     }
     const used = `address ${formatCidr(cidr)} already in use`;
     const text = !inside
-      ? `${used} by ${holder}`
+      ? `${used} by ${currentOwner}`
       : anonymous
         ? used
-        : `address ${formatCidr(cidr)} is already owned by ${holder}`;
+        : `address ${formatCidr(cidr)} is already owned by ${currentOwner}`;
     this.#complete(id, { status: 'failed', code: 'ipam-address-in-use', text });
     return true;
   }
@@ -386,8 +390,8 @@ export class PendingRequests {
   }
 
   /**
-   * Grants a claim before the range's owner has agreed. The address is marked as stranded, so it
-   * keeps being requested from the owner.
+   * Grants a claim before the owner of the address's range has agreed. The address is marked as
+   * stranded, so this peer keeps asking the owner to transfer it.
    */
   #grantOptimistically(id: RequestId, claim: PendingClaim): void {
     this.#deps.holdings.hold(claim.ident, claim.cidr, claim.watched);

@@ -64,7 +64,10 @@ export class SpaceSearches {
     if (search.asked?.peer === peer) search.asked = null;
   }
 
-  /** Returns the time of the next resend in ms, or Infinity if none is scheduled. */
+  /**
+   * Returns the time (in ms) at which the next space request is resent, or Infinity if none is
+   * scheduled.
+   */
   nextRepeatMs(): number {
     let next = Number.POSITIVE_INFINITY;
     for (const { asked } of this.#searches.values()) {
@@ -73,7 +76,10 @@ export class SpaceSearches {
     return next;
   }
 
-  /** Clears overdue requests that could not be resent, so that the next attempt starts afresh. */
+  /**
+   * Clears overdue space requests that could not be resent, so that the next attempt starts with
+   * the initial backoff.
+   */
   endOverdue(nowMs: number): void {
     for (const search of this.#searches.values()) {
       const { asked } = search;
@@ -81,7 +87,10 @@ export class SpaceSearches {
     }
   }
 
-  /** Forgets denials, because those peers may have space by now. The backoff state is kept. */
+  /**
+   * Forgets which peers denied a space request, because they may have free space by now. The
+   * backoff is not reset.
+   */
   forgetDenials(): void {
     for (const search of this.#searches.values()) search.denied.clear();
   }
@@ -90,7 +99,10 @@ export class SpaceSearches {
     this.#searches.clear();
   }
 
-  /** Drops every search for which `isWanted`, given the formatted range, returns false. */
+  /**
+   * Keeps only the searches for which `isWanted` returns true. The callback receives the search's
+   * range as a string.
+   */
   keep(isWanted: (key: string) => boolean): void {
     for (const key of this.#searches.keys()) if (!isWanted(key)) this.#searches.delete(key);
   }

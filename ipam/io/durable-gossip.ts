@@ -1,7 +1,7 @@
 /**
  * Wraps the allocator's gossip channel so that only persisted state is gossiped. Gossip is encoded
- * at send time, which may be in the middle of a disk write. The last persisted state is sent in
- * that case, so that peers never depend on a change that a power failure could undo.
+ * at send time, possibly while a disk write is in progress. In that case the last persisted state
+ * is sent instead, so that peers never depend on a change that a power failure could undo.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import type { DigestibleState, GossipChannel, GossipData } from '../../mesh/gossip-channel.js';
@@ -38,8 +38,8 @@ export class DurableGossip implements GossipChannel {
   }
 
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
-    const news = this.#run(() => this.#channel.onGossipBroadcast(payload, source, nowMs));
-    return this.wrap(news ?? null);
+    const update = this.#run(() => this.#channel.onGossipBroadcast(payload, source, nowMs));
+    return this.wrap(update ?? null);
   }
 
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {

@@ -43,8 +43,8 @@ const MAX_SLEEP_MS = 24 * 3600 * 1000;
 const FIRST_RETRY_MS = 500;
 const MAX_RETRY_MS = 5_000;
 /**
- * Backoff at which pending requests are rejected. Requests survive a brief disk failure of up to
- * three attempts (1.5 s).
+ * Pending requests are rejected once the backoff between failed disk writes reaches this value.
+ * That happens on the third failure, after 1.5 s.
  */
 const REFUSE_FROM_MS = 4 * FIRST_RETRY_MS;
 
@@ -135,7 +135,10 @@ export class IpamRunner {
   #flushed: (() => void)[] = [];
   /** Actions waiting for a disk write. BOUNDED by the inputs that arrive during the write. */
   #held: HeldAction[] = [];
-  /** Whether an `arrived` action with addresses to replace is still waiting for a disk write. */
+  /**
+   * Whether the address conflict check has found addresses to renumber, and its `arrived` action is
+   * still queued behind a disk write.
+   */
   #isArrivalPending = false;
   #unsaved: IpamChange | null = null;
   /**
@@ -147,13 +150,16 @@ export class IpamRunner {
   #timer: NodeJS.Timeout | null = null;
   #saving: Promise<void> | null = null;
   #stopped = false;
-  /** Clock readings taken at the last input. */
+  /**
+   * The clock readings taken when the allocator last received an input. They are used to detect
+   * stalls.
+   */
   #clocks: ClockReadings;
   #stallCount = 0;
   readonly #stopSignal = new AbortController();
   #saves = 0;
   #failures = 0;
-  #fault: string | null = null;
+  #saveError: string | null = null;
 
   constructor(deps: IpamRunnerDeps) {
     this.#deps = deps;
@@ -226,27 +232,28 @@ export class IpamRunner {
    */
   recordUnmanaged({ address, mac }: { readonly address: Ip; readonly mac: Mac }): void {
     if (this.holderOf(address) === null || this.#probing.has(address)) return;
-    const stranger = { address: toIpv4(address), mac };
-    this.#run((nowMs) => this.#machine.recordUnmanaged(stranger, nowMs));
+    const unmanaged = { address: toIpv4(address), mac };
+    this.#run((nowMs) => this.#machine.recordUnmanaged(unmanaged, nowMs));
   }
 
   /**
    * Probes all known unmanaged addresses again, and forgets those that no longer answer.
-   * @param usersOf Returns the MAC addresses that answer for an address.
+   * @param findAllOwners Returns the MAC addresses that answer ARP probes for an address.
    */
   async reprobeUnmanaged(findAllOwners: (address: Ip) => Promise<readonly Mac[]>): Promise<void> {
-    for (const stranger of this.#machine.unmanagedAddresses()) {
-      const isThere = (await findAllOwners(formatIpv4(stranger.address))).includes(stranger.mac);
+    for (const unmanaged of this.#machine.unmanagedAddresses()) {
+      const isThere = (await findAllOwners(formatIpv4(unmanaged.address))).includes(unmanaged.mac);
       this.#run((nowMs) => {
-        if (isThere) this.#machine.recordUnmanaged(stranger, nowMs);
-        else this.#machine.forgetUnmanaged(stranger.address, nowMs);
+        if (isThere) this.#machine.recordUnmanaged(unmanaged, nowMs);
+        else this.#machine.forgetUnmanaged(unmanaged.address, nowMs);
       });
     }
   }
 
   /**
-   * Probes a newly allocated address. Resolves to true if it is usable, and otherwise releases it.
-   * Returns undefined if probing is disabled.
+   * Sends an ARP probe for a newly allocated address. Resolves to true if the address is usable.
+   * Otherwise, releases the address and resolves to false. Returns undefined if probing is
+   * disabled.
    */
   #probe(ident: string, cidr: Cidr): Promise<boolean> | undefined {
     const { prober } = this.#deps;
@@ -272,8 +279,8 @@ export class IpamRunner {
 
   /**
    * Claims a specific address. Returns whether the address was newly allocated.
-   * @param options.isUnused Whether no device, including the workload itself, should have the
-   *   address yet. If set, the network is also probed, which detects unmanaged addresses.
+   * @param options.isUnused Whether the address is expected to be unused, even by the workload
+   *   itself. If true, an ARP probe verifies this.
    * @throws {RequestError} If the address is unavailable or the request is cancelled.
    */
   async claim(
@@ -402,7 +409,10 @@ export class IpamRunner {
     this.#run((nowMs) => this.#machine.cancelRequestsFor(ident, nowMs));
   }
 
-  /** Releases the addresses of a watched workload that has been removed permanently. */
+  /**
+   * Releases the addresses of a workload that has been removed permanently, if they were allocated
+   * with `watched` set.
+   */
   workloadGone(ident: string): void {
     this.#run((nowMs) => this.#machine.workloadGone(ident, nowMs));
   }
@@ -426,14 +436,14 @@ export class IpamRunner {
   }
 
   storeStatus(): IpamStoreStatus {
-    return { saves: this.#saves, failures: this.#failures, fault: this.#fault };
+    return { saves: this.#saves, failures: this.#failures, fault: this.#saveError };
   }
 
   /** Returns the findings for `weave ipam check`, including any disk write error. */
   explain(): readonly IpamFinding[] {
     const findings = this.#machine.explain(this.#deps.clock.nowMs());
-    if (this.#fault === null) return findings;
-    return [{ code: null, text: formatIpamStoreError(this.#fault), subject: '' }, ...findings];
+    if (this.#saveError === null) return findings;
+    return [{ code: null, text: formatIpamStoreError(this.#saveError), subject: '' }, ...findings];
   }
 
   /** Resolves when all changes so far are on disk. */
@@ -480,12 +490,12 @@ export class IpamRunner {
   }
 
   /**
-   * Returns whether the process has stalled since the result was decided, which may have
-   * invalidated it.
+   * Returns whether the process has stalled since the allocator produced this result. Another peer
+   * may have taken over the address during a stall.
    */
-  #isOutdated({ standstills }: Answer): boolean {
+  #isOutdated({ stallCount }: Answer): boolean {
     this.#run(() => {});
-    return standstills !== this.#stallCount;
+    return stallCount !== this.#stallCount;
   }
 
   async #request(
@@ -530,17 +540,17 @@ export class IpamRunner {
    */
   #checkForStall(nowMs: number): void {
     const clocks = this.#deps.readClocks();
-    const standstill = detectStall(this.#clocks, clocks);
+    const stall = detectStall(this.#clocks, clocks);
     this.#clocks = clocks;
-    if (standstill === 'none') return;
+    if (stall === 'none') return;
     this.#stallCount++;
-    this.#deps.machine.handleStall(nowMs, standstill === 'certain');
+    this.#deps.machine.handleStall(nowMs, stall === 'certain');
   }
 
   #pump(): void {
     for (let action = this.#machine.pollAction(); action !== null; ) {
       if (action.type === 'persist') this.#unsaved = mergeIpamChanges(this.#unsaved, action.change);
-      else this.#held.push({ action, standstills: this.#stallCount });
+      else this.#held.push({ action, stallCount: this.#stallCount });
       if (action.type === 'arrived') this.#isArrivalPending = action.strays.length > 0;
       action = this.#machine.pollAction();
     }
@@ -562,7 +572,7 @@ export class IpamRunner {
       const encoded = change.head === null ? null : this.#gossip.encodeNow();
       this.#unsaved = null;
       this.#gossip.setAhead(true);
-      // `#saveOne` only gives up on shutdown. The held actions are then dropped.
+      // `#saveOne` only returns false on shutdown, in which case the queued actions are dropped.
       if (!(await this.#saveOne(change))) return;
       if (encoded !== null) this.#gossip.noteDurable(encoded);
       this.#release(actions);
@@ -584,18 +594,18 @@ export class IpamRunner {
       try {
         await store.save(change);
         this.#saves += 1;
-        if (this.#fault !== null) log.info('saving IPAM state succeeded again');
-        this.#fault = null;
+        if (this.#saveError !== null) log.info('saving IPAM state succeeded again');
+        this.#saveError = null;
         return true;
       } catch (error) {
         const text = errorText(error);
-        if (text !== this.#fault) {
-          log.error('failed to save IPAM state; address requests are on hold', {
+        if (text !== this.#saveError) {
+          log.error('failed to save IPAM state; address allocation is paused', {
             code: errorCode(error),
             error: text,
           });
         }
-        this.#fault = text;
+        this.#saveError = text;
         this.#failures += 1;
         if (waitMs >= REFUSE_FROM_MS) {
           const error = new RequestError('ipam-unsaved', formatRejection(text), 503);
@@ -612,7 +622,7 @@ export class IpamRunner {
     for (const held of actions) this.#perform(held);
   }
 
-  #perform({ action, standstills }: HeldAction): void {
+  #perform({ action, stallCount }: HeldAction): void {
     const { log } = this.#deps;
     switch (action.type) {
       case 'unicast':
@@ -622,7 +632,7 @@ export class IpamRunner {
         this.#sender?.broadcast(this.#gossip.wrap(action.data) as GossipData);
         return;
       case 'complete':
-        this.#waiting.get(action.id)?.({ result: action.result, standstills });
+        this.#waiting.get(action.id)?.({ result: action.result, stallCount });
         this.#waiting.delete(action.id);
         return;
       case 'arrived':
@@ -633,7 +643,9 @@ export class IpamRunner {
         log[action.level](action.text, action.fields);
         return;
       case 'persist':
-        throw new Error('unexpected persist action in the queue of held actions');
+        throw new Error(
+          'unexpected persist action among the actions that are waiting for a disk write',
+        );
     }
   }
 
@@ -651,17 +663,17 @@ export class IpamRunner {
 }
 
 /**
- * An action waiting for a disk write. `standstills` is the stall count at the time the action was
- * produced.
+ * An action that is waiting for a disk write. `stallCount` is the number of process stalls that had
+ * been detected when the action was produced.
  */
 interface HeldAction {
   readonly action: IpamAction;
-  readonly standstills: number;
+  readonly stallCount: number;
 }
 
 interface Answer {
   readonly result: IpamResult;
-  readonly standstills: number;
+  readonly stallCount: number;
 }
 
 /** An allocated address. `fresh` is false if the identifier already had it. */

@@ -16,12 +16,15 @@ export interface ClockReadings {
 export type StallVerdict = 'none' | 'possible' | 'certain';
 
 /**
- * Shortest pause that counts as a stall. Peers' heartbeat timeout is longer, so shorter pauses are
- * harmless.
+ * The shortest pause that counts as a process stall. Shorter pauses are harmless, because they are
+ * well within the heartbeat timeout of other peers.
  */
 export const STALL_THRESHOLD_MS = 15_000;
 
-/** How long a boot clock reading is extrapolated, to avoid reading a file on every call. */
+/**
+ * How long the boot clock is extrapolated from its last reading. This avoids reading /proc/uptime
+ * on every call.
+ */
 const EXTRAPOLATED_MS = 1_000;
 
 let lastRead: ClockReadings = { monotonicMs: Number.NEGATIVE_INFINITY, bootMs: 0, wallMs: 0 };
@@ -30,7 +33,8 @@ export function readClocks(): ClockReadings {
   const monotonicMs = performance.now();
   const wallMs = Date.now();
   const passedMs = monotonicMs - lastRead.monotonicMs;
-  // A suspend also steps the wall clock, so a step forces a new reading of the boot clock.
+  // Resuming from suspend makes the wall clock jump, so reread the boot clock whenever the wall
+  // clock has jumped.
   const stepMs = Math.abs(wallMs - lastRead.wallMs - passedMs);
   if (passedMs < EXTRAPOLATED_MS && stepMs < EXTRAPOLATED_MS) {
     return { monotonicMs, bootMs: lastRead.bootMs + passedMs, wallMs };

@@ -10,13 +10,16 @@ import { type PeerName, peerNameFromNumber } from '../../core/peer-name.js';
 import type { IpamSnapshot, RingState } from '../interfaces.js';
 import { decodeRing } from '../peers/codec.js';
 
-/** Maximum number of address owners to decode. This is far more than any real host has. */
-const MAX_HOLDERS = 262_144;
+/**
+ * Maximum number of workloads to decode from the stored allocations. The limit is far above what
+ * any real host has.
+ */
+const MAX_ALLOCATIONS = 262_144;
 const MAX_TARGETS = 4096;
 
 const cidr = gob.struct('CIDR', { Addr: gob.uint32, PrefixLen: gob.int32 });
-const holder = gob.struct('', { IsContainer: gob.bool, Cidrs: gob.slice(cidr) });
-const holders = gob.map(gob.string, holder);
+const allocation = gob.struct('', { IsContainer: gob.bool, Cidrs: gob.slice(cidr) });
+const allocations = gob.map(gob.string, allocation);
 const targets = gob.slice(gob.string);
 
 /** The addresses that Weave Net 2 allocated to one identifier. */
@@ -48,8 +51,8 @@ export function decodeStoredRing(bytes: Uint8Array): RingState & { readonly peer
  * @throws {DecodeError} If the value is malformed, or `ipam-prefix` if a prefix length is invalid.
  */
 export function decodeLegacyAllocations(bytes: Uint8Array): readonly LegacyAllocation[] {
-  const value = new GobDecoder(bytes).next(holders);
-  checkCount(value.size, MAX_HOLDERS, 'address owners');
+  const value = new GobDecoder(bytes).next(allocations);
+  checkCount(value.size, MAX_ALLOCATIONS, 'address owners');
   return [...value].map(([ident, { IsContainer, Cidrs }]) => ({
     ident,
     isContainer: IsContainer,

@@ -26,8 +26,8 @@ import { ADDRESS_LIMIT, type AddressRange } from '../space/range.js';
  */
 export const MAX_RING_ENTRIES = 65_536;
 /**
- * Maximum message size, about three times the largest ring. Decoding such a message takes about 100
- * ms.
+ * Maximum size of an IPAM message, which is about three times the size of the largest ring. A
+ * message of this size takes about 100 ms to decode.
  */
 const MAX_MESSAGE_BYTES = 4 * 1024 * 1024;
 const MAX_NICKNAME_LENGTH = 1024;
@@ -73,7 +73,7 @@ const ballot = gob.struct('Ballot', {
   Reason: gob.string,
 });
 const ranges = gob.slice(range, '[]Range');
-const word = gob.struct('Word', {
+const wireClaim = gob.struct('Word', {
   Uid: gob.uint64,
   Version: gob.uint64,
   Ring: gob.uint64,
@@ -86,7 +86,7 @@ const handshake = gob.struct('Handshake', {
   Confirms: gob.uint64,
   Number: gob.uint64,
   Answers: gob.uint64,
-  Word: word,
+  Word: wireClaim,
   Universe: range,
   Readiness: gob.uint16,
   WantsRing: gob.bool,
@@ -109,7 +109,7 @@ const fullState = gob.struct('gossipState', {
   Healers: gob.optional(gob.map(gob.uint48, gob.uint8)),
   ReclaimSeconds: gob.uint32,
   Ballot: gob.optional(ballot),
-  Word: gob.optional(word),
+  Word: gob.optional(wireClaim),
 });
 
 /** Message types of the takeover protocol. See take-over-ranges.ts. */
@@ -121,9 +121,9 @@ export interface TakeoverMessage {
   readonly step: TakeoverStep;
   /** The peer whose ranges are being taken over. */
   readonly target: PeerName;
-  /** Random ID of the takeover attempt, echoed in replies. */
+  /** A random ID for the takeover attempt. Replies carry the same ID. */
   readonly round: bigint;
-  /** One-sentence reason for a refusal. Empty for other steps. */
+  /** The reason for refusing the takeover, as free text. Empty unless `step` is `refuse`. */
   readonly reason: string;
 }
 
@@ -131,7 +131,10 @@ export interface TakeoverMessage {
 export interface RangeClaim {
   /** UID of the peer's current router process. See `IpamMeshView.uidOf`. */
   readonly uid: bigint;
-  /** Version of the claim, incremented on every change until the router restarts. */
+  /**
+   * The version of the range claim. It is incremented on every change, and is reset when the router
+   * restarts.
+   */
   readonly version: bigint;
   /** ID of the peer's ring (see `ringId`), or 0 if it has none. */
   readonly ring: bigint;
@@ -150,10 +153,16 @@ export interface V3GossipFields {
    * resolution.
    */
   readonly v3Peers: ReadonlySet<PeerName>;
-  /** The shortest automatic takeover delay known to the sender, or null if there is none. */
+  /**
+   * The shortest delay before automatic takeover that is configured on any peer known to the
+   * sender, or null if no peer enables automatic takeover.
+   */
   readonly reclaimAfterMs: number | null;
   readonly ballot: TakeoverMessage | null;
-  /** The range claim of the peer that wrote the ring, or null if the message has none. */
+  /**
+   * The ranges claimed by the peer that produced this copy of the ring, or null if the message has
+   * no range claim.
+   */
   readonly claim: SignedRangeClaim | null;
 }
 
@@ -183,33 +192,43 @@ export interface RangeHandshakeMessage {
    * The sender's non-zero epoch. It changes whenever the sender's ranges must be confirmed again.
    */
   readonly epoch: bigint;
-  /** The receiver's epoch that the sender confirms, or 0 if it confirms none. */
+  /**
+   * The receiver's epoch, echoed to confirm the receiver's ranges. It is 0 if the sender does not
+   * confirm them.
+   */
   readonly confirms: bigint;
   /** Sequence number, incremented for every message that the sender sends. */
   readonly number: bigint;
-  /** Sequence number of the last message that the sender received from this peer. */
+  /** Sequence number of the last handshake message that the sender got from the receiver. */
   readonly answers: bigint;
   readonly claim: RangeClaim;
   readonly universe: AddressRange;
-  /** How willing the sender is to give up its ring. See choose-ring.ts. */
+  /**
+   * A score for how readily the sender would replace its ring with another peer's ring. See
+   * choose-ring.ts.
+   */
   readonly readiness: number;
   readonly wantsRing: boolean;
   /**
-   * Whether the sender wants a reply, because its epoch is unconfirmed or it needs a current range
-   * claim.
+   * Whether the sender requests a reply, because its ranges have not been confirmed yet or because
+   * it needs the receiver's current range claim.
    */
   readonly wantsClaim: boolean;
-  /** Addresses in use on the sender that the receiver cannot infer from the range claim. */
+  /**
+   * Addresses that are in use on the sender and that the receiver might otherwise allocate, such as
+   * those outside the sender's ranges.
+   */
   readonly uses: readonly AddressRange[];
   /** Addresses outside the allocation range that the sender is about to use. */
   readonly wanted: readonly AddressRange[];
   /** Addresses in use on the sender that the receiver also uses or has asked about. */
   readonly shared: readonly NamedAddress[];
   /**
-   * The last range that the sender transferred to the receiver. It is repeated until acknowledged.
+   * The last range that the sender transferred to the receiver. Every handshake repeats the range
+   * until the receiver acknowledges it.
    */
   readonly gift: AddressRange | null;
-  /** Acknowledges the last range that the receiver transferred to the sender. */
+  /** The last range that the receiver transferred to the sender, echoed as an acknowledgement. */
   readonly accepted: AddressRange | null;
 }
 
@@ -242,12 +261,12 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
       state.paxos?.map(({ node, claims }) => [toNode(node), toClaims(claims)] as const) ?? null,
     Ring: state.ring === null ? null : toRing(state.ring),
   };
-  const { v3: healing } = state;
-  if (healing === null) return new GobEncoder().encode(plainState, value).finish();
-  const { ballot: vote, reclaimAfterMs, claim: own } = healing;
+  const { v3: v3Fields } = state;
+  if (v3Fields === null) return new GobEncoder().encode(plainState, value).finish();
+  const { ballot: vote, reclaimAfterMs, claim } = v3Fields;
   const full = {
     ...value,
-    Healers: new Map([...healing.v3Peers].map((peer) => [peer as number, EXTENSION_VERSION])),
+    Healers: new Map([...v3Fields.v3Peers].map((peer) => [peer as number, EXTENSION_VERSION])),
     ReclaimSeconds: Math.ceil((reclaimAfterMs ?? 0) / 1000),
     Ballot:
       vote === null
@@ -258,7 +277,7 @@ export function encodeIpamState(state: IpamGossipState): Uint8Array {
             Round: vote.round,
             Reason: vote.reason,
           },
-    Word: own === null ? null : toWireClaim(own),
+    Word: claim === null ? null : toWireClaim(claim),
   };
   return new GobEncoder().encode(fullState, full).finish();
 }
@@ -454,14 +473,14 @@ const toWireClaim = ({
   ring,
   owns,
   signature = NO_SIGNATURE,
-}: RangeClaim & Partial<SignedRangeClaim>): ValueOf<typeof word> => ({
+}: RangeClaim & Partial<SignedRangeClaim>): ValueOf<typeof wireClaim> => ({
   Uid: uid,
   Version: version,
   Ring: ring,
   Owns: owns.map(toRange),
   Signature: signature,
 });
-const fromWireClaim = (value: ValueOf<typeof word>): SignedRangeClaim => ({
+const fromWireClaim = (value: ValueOf<typeof wireClaim>): SignedRangeClaim => ({
   uid: value.Uid,
   version: value.Version,
   ring: value.Ring,

@@ -22,7 +22,10 @@ export interface ElectionDeps {
   readonly targetCount: () => number;
   /** Called when the local Paxos claims change. They must be persisted and then broadcast. */
   readonly onClaims: () => void;
-  /** Called to broadcast the local state. For an observer, this acts as a request for the ring. */
+  /**
+   * Called to broadcast the local IPAM state. If this peer is an observer, the broadcast prompts
+   * other peers to send their ring.
+   */
   readonly onAsk: () => void;
   readonly onAgreed: (peers: readonly PeerName[]) => void;
   readonly onGuess: (quorum: number) => void;
@@ -32,8 +35,8 @@ export interface ElectionDeps {
 
 /**
  * Initial delay before the Paxos state is rebroadcast for peers that connected late. The delay
- * doubles each time. Rebroadcasts do not start a new proposal, which only happens on the
- * allocator's tick.
+ * doubles each time. A rebroadcast does not start a new proposal. New proposals are only made on
+ * the allocator's periodic tick.
  */
 const FIRST_REPEAT_MS = 250;
 
@@ -56,9 +59,9 @@ export class InitialSplitElection {
   }
 
   /**
-   * Initialises the voter. Call this once, before any vote.
+   * Initialises the Paxos voter. Call this once, before handling any votes.
    * @param uid The voter UID under which the stored promises were made.
-   * @param votes The stored value of the `votes` property.
+   * @param votes The promises and votes that the previous run stored, or null if there are none.
    * @throws {DecodeError} If `votes` is malformed.
    */
   begin(uid: bigint, votes: string | null): void {
@@ -162,8 +165,8 @@ export class InitialSplitElection {
   }
 
   /**
-   * Raises the quorum if the electorate has grown. A peer that only votes and never proposes needs
-   * no quorum.
+   * Raises the quorum if the number of eligible voters has grown. This is skipped on a peer that
+   * has not made a proposal, because only proposers need a quorum.
    */
   #updateQuorum(): void {
     if (this.#consensus === null || !this.#awaiting) return;

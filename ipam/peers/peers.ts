@@ -7,14 +7,14 @@ import { formatPeerName, type PeerName } from '../../core/peer-name.js';
 import type { IpamMeshView } from '../interfaces.js';
 
 /**
- * Minimum automatic takeover delay. It must be well above the one or two minutes needed to detect a
- * lost connection.
+ * Minimum delay before an unreachable peer's ranges are taken over automatically. The delay must be
+ * well above the one or two minutes that it takes to detect a lost connection.
  */
 export const MIN_RECLAIM_MS = 5 * 60_000;
 
 /**
- * Time after which all connected peers are assumed to know of a change. It covers several rounds of
- * periodic gossip.
+ * How long a ring change is assumed to take to reach all connected peers. This allows for several
+ * rounds of periodic gossip.
  */
 const COMMON_KNOWLEDGE_MS = 2 * 60_000;
 
@@ -34,8 +34,9 @@ export class IpamPeerTable {
   /** The `uid` of each peer when it was last in the topology. BOUNDED by MAX_PEERS. */
   readonly #uids = new Map<PeerName, bigint>();
   /**
-   * Peers that have restarted and not sent a message since. Such a peer may have been downgraded to
-   * Weave Net 2, which hangs permanently on an unknown message type. BOUNDED by #uids.
+   * Peers that have restarted and have not sent an IPAM message since. Such a peer may have been
+   * downgraded to Weave Net 2, which hangs permanently on an unknown message type. BOUNDED by
+   * #uids.
    */
   readonly #restarted = new Set<PeerName>();
   /** Time at which each absent range owner left the topology. BOUNDED by the owners in the ring. */
@@ -43,15 +44,15 @@ export class IpamPeerTable {
   /** Time at which each peer was first seen to own a range. BOUNDED by the owners in the ring. */
   readonly #ownerSinceMs = new Map<PeerName, number>();
   /**
-   * Peers that lost their ranges while an owner was absent. They keep their vote on that owner.
-   * Otherwise one side of a partition could take over one peer after another with a shrinking
-   * quorum. BOUNDED by MAX_PEERS.
+   * Peers that lost their ranges while some range owner was unreachable. They still count as voters
+   * in a takeover of that owner's ranges. Otherwise, each takeover would shrink the quorum, and one
+   * side of a partition could remove one peer after another. BOUNDED by MAX_PEERS.
    */
   readonly #formerOwners = new Map<PeerName, { sinceMs: number; untilMs: number }>();
   /** The peers in the topology at the last refresh. */
   #known: ReadonlySet<PeerName>;
   #reclaimAfterMs: number | null;
-  /** Time at which this peer first had a ring. */
+  /** The time at which this peer first had a ring during this run, or null if it has none yet. */
   #firstRingMs: number | null = null;
 
   constructor(options: IpamPeerTableOptions, mesh: IpamMeshView) {
@@ -76,7 +77,10 @@ export class IpamPeerTable {
     return this.#known;
   }
 
-  /** The shortest automatic takeover delay that any peer has announced, or null if none has. */
+  /**
+   * The shortest delay before automatic takeover that any peer has announced, or null if no peer
+   * enables automatic takeover.
+   */
   get reclaimAfterMs(): number | null {
     return this.#reclaimAfterMs;
   }
@@ -121,8 +125,9 @@ export class IpamPeerTable {
   }
 
   /**
-   * Like `electorate`, but counts only the ownership time observed during this run. The stored ring
-   * may be stale, so it must not be the basis for removing a peer.
+   * Returns the eligible voters as `electorate` does, but counts only how long each peer has owned
+   * ranges during this run. The ring loaded from disk may be stale, so it must not be the basis for
+   * removing a peer.
    */
   witnesses(lostAtMs: number): PeerName[] {
     return this.#votersAt(lostAtMs, (sinceMs) => sinceMs);
@@ -155,10 +160,10 @@ export class IpamPeerTable {
    * Records a gossiped list of v3 peers. Returns whether any of them were new.
    * @param speaker The peer that sent the list, or null if it is unknown.
    */
-  learnV3Peers(healers: ReadonlySet<PeerName>, speaker: PeerName | null): boolean {
+  learnV3Peers(v3Peers: ReadonlySet<PeerName>, speaker: PeerName | null): boolean {
     const before = this.#v3Peers.size;
-    if (speaker !== null && healers.has(speaker)) this.#restarted.delete(speaker);
-    for (const peer of healers) {
+    if (speaker !== null && v3Peers.has(speaker)) this.#restarted.delete(speaker);
+    for (const peer of v3Peers) {
       if (this.#v3Peers.size < MAX_PEERS && !this.#restarted.has(peer)) this.#v3Peers.add(peer);
     }
     return this.#v3Peers.size > before;
@@ -190,8 +195,8 @@ export class IpamPeerTable {
     for (const { name, nickname } of this.#mesh.peers()) {
       known.add(name);
       this.#checkForRestart(name);
-      // Placeholder peers in the topology have no nickname, so keep any nickname learnt from
-      // gossip.
+      // A peer that is only a placeholder in the topology has an empty nickname. Don't let that
+      // overwrite a nickname learnt from IPAM gossip.
       if (nickname !== '' && this.#nicknames.size < MAX_PEERS) this.#nicknames.set(name, nickname);
     }
     const fresh = [...known].filter((peer) => !this.#known.has(peer));

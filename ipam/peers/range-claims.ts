@@ -13,16 +13,16 @@ import type { NamedAddress, RangeClaim, RangeHandshakeMessage } from './codec.js
 import { MIN_ABSENCE_MS } from './rmpeer-check.js';
 
 /**
- * How long to wait for a peer's first IPAM message. It may have no allocator, or be a legacy peer
- * without a ring.
+ * How long to wait for a peer's first IPAM message. A peer never sends one if it has IPAM disabled,
+ * or if it is a legacy peer without a ring.
  */
 export const FIRST_MESSAGE_TIMEOUT_MS = 5_000;
 /**
- * How long absent owners still count as voters after a peer connects, since more peers often
- * reconnect right after it.
+ * For this long after a peer connects, unreachable range owners still count as voters. When a
+ * partition ends, more peers often reconnect shortly after the first.
  */
 const GATHERING_MS = 500;
-/** Maximum number of rings that are remembered as being used by legacy peers. */
+/** Maximum number of ring IDs that are recorded as being in use by legacy peers. */
 const MAX_RINGS = 256;
 /** Maximum total number of ranges and addresses stored for all peers. */
 const MAX_STORED_RANGES = 262_144;
@@ -34,9 +34,12 @@ export interface LocalRangeState {
   readonly ring: bigint;
   readonly universe: AddressRange;
   readonly owns: readonly AddressRange[];
-  /** Addresses in use locally that are outside `owns`. */
+  /** Addresses that are in use on this host but are outside the ranges that it owns. */
   readonly strays: readonly AddressRange[];
-  /** How willing this peer is to give up its ring. See choose-ring.ts. */
+  /**
+   * A score for how readily this peer would replace its ring with another peer's ring. See
+   * choose-ring.ts.
+   */
   readonly readiness: number;
 }
 
@@ -54,15 +57,15 @@ export interface PeerRangeClaimsDeps {
   /** Returns whether the mesh accepts Weave Net 2 peers. */
   readonly admitsLegacyPeers: () => boolean;
   /**
-   * Returns false while this peer is running, or has agreed to, a takeover of the given peer's
-   * ranges.
+   * Returns whether this peer may confirm the given peer's ranges. It may not while it is taking
+   * over those ranges, or has agreed to their takeover by another peer.
    */
   readonly mayConfirm: (peer: PeerName) => boolean;
 }
 
 /** The state that a peer has reported about itself. */
 interface ReportedState {
-  /** UID of the range claim from which `ring` and `owns` were taken. */
+  /** The UID of the router process that sent the peer's latest range claim. */
   uid: bigint;
   version: bigint;
   /** The peer's ring ID, or null if it has not reported one yet. */
@@ -76,8 +79,8 @@ interface ReportedState {
   /** Number of ranges and addresses stored for this peer, counted towards MAX_STORED_RANGES. */
   told: number;
   /**
-   * Whether the peer's ring assigns disputed addresses to a different claimant than the local ring
-   * does. Null if unknown.
+   * Whether the peer's ring and the local ring disagree on the owner of addresses that two peers
+   * claim. Null if the rings have not been compared.
    */
   objects: boolean | null;
 }
@@ -94,11 +97,11 @@ interface HandshakeProgress {
   /** Whether the peer agrees with the local range claim, or null if it has not replied yet. */
   vote: boolean | null;
   confirmed: boolean;
-  /** Whether the peer is waiting for a confirmation that had to be withheld. */
+  /** Whether the last handshake sent to the peer declined to confirm its ranges. */
   isRefused: boolean;
   /**
-   * Sequence numbers of the last message sent to the peer, received from it, and acknowledged by
-   * it.
+   * The sequence numbers of the last message sent to the peer (`sent`), the last message received
+   * from it (`received`), and the last message that it acknowledged (`answered`).
    */
   sent: bigint;
   received: bigint;
@@ -124,7 +127,9 @@ interface HandshakeTimers {
 
 /** Range transfers in progress between the local peer and a remote peer. */
 interface RangeTransfers {
-  /** The last range transferred to the peer, until the peer acknowledges it. */
+  /**
+   * The last range transferred to the peer, or null once the peer has acknowledged the transfer.
+   */
   gift: AddressRange | null;
   /** The last range received from the peer, to be acknowledged in the next message. */
   accepted: AddressRange | null;
@@ -139,8 +144,8 @@ export interface HandshakePeer
     RangeTransfers {}
 
 /**
- * Whether a majority of range owners confirm the local ranges (`most`), half or more reject them
- * (`few`), or the vote is still open (`unknown`).
+ * The result of the range owners' vote on the local ranges: `most` if a majority confirm them,
+ * `few` if at least half reject them or there are no other voters, and `unknown` otherwise.
  */
 export type OwnershipVoteResult = 'most' | 'few' | 'unknown';
 
@@ -148,7 +153,8 @@ export class PeerRangeClaims {
   readonly #localPeer: PeerName;
   readonly #deps: PeerRangeClaimsDeps;
   /**
-   * BOUNDED by the peers in the topology, plus up to MAX_PEERS others that sent a message recently.
+   * The handshake state of each peer. BOUNDED by the peers in the topology, plus up to MAX_PEERS
+   * other peers that sent a message recently.
    */
   readonly #all = new Map<PeerName, HandshakePeer>();
   /** Total number of ranges and addresses stored for all peers. BOUNDED by MAX_STORED_RANGES. */
@@ -166,13 +172,14 @@ export class PeerRangeClaims {
   readonly #legacyRings = new Set<bigint>();
   #localClaim: RangeClaim = { uid: 0n, version: 0n, ring: 0n, owns: [] };
   /**
-   * The last sequence number sent to any peer. The counter is shared, because a peer that we have
-   * forgotten may still remember us, and would discard restarted sequence numbers as stale.
+   * The last sequence number sent to any peer. All peers share one counter. A per-peer counter
+   * would restart when the peer's state is dropped, and the peer would then discard new messages as
+   * stale.
    */
   #sequence = 0n;
   /**
-   * The last sequence number sent before the local ranges grew. Votes on earlier messages do not
-   * cover the new ranges.
+   * The last sequence number sent before the local ranges grew. A confirmation of that message, or
+   * of an earlier one, does not cover the added ranges.
    */
   #grownAt = 0n;
   /** Incremented whenever the addresses that any peer uses may have changed. */
@@ -213,7 +220,7 @@ export class PeerRangeClaims {
   }
 
   add(peer: PeerName, nowMs: number): HandshakePeer {
-    const partner: HandshakePeer = {
+    const peerState: HandshakePeer = {
       uid: 0n,
       version: 0n,
       ring: null,
@@ -245,9 +252,9 @@ export class PeerRangeClaims {
       accepted: null,
       request: null,
     };
-    this.#all.set(peer, partner);
+    this.#all.set(peer, peerState);
     this.#lastConnectMs = nowMs;
-    return partner;
+    return peerState;
   }
 
   forget(peer: PeerName): void {
@@ -267,8 +274,8 @@ export class PeerRangeClaims {
     for (const peer of known) {
       if (before.has(peer) || peer === this.#localPeer) continue;
       this.#lastConnectMs = nowMs;
-      const partner = this.#all.get(peer);
-      if (partner !== undefined) partner.vote = null;
+      const peerState = this.#all.get(peer);
+      if (peerState !== undefined) peerState.vote = null;
     }
   }
 
@@ -278,10 +285,10 @@ export class PeerRangeClaims {
       if (isOver) this.#lastClaims.delete(peer);
     }
     for (const peer of before) {
-      const partner = this.#all.get(peer);
-      if (partner === undefined || this.#known.has(peer) || !this.#deps.isMember(peer)) continue;
-      const hasClaim = partner.ring !== null;
-      const owns = hasClaim ? partner.owns : (this.#lastClaims.get(peer)?.owns ?? null);
+      const peerState = this.#all.get(peer);
+      if (peerState === undefined || this.#known.has(peer) || !this.#deps.isMember(peer)) continue;
+      const hasClaim = peerState.ring !== null;
+      const owns = hasClaim ? peerState.owns : (this.#lastClaims.get(peer)?.owns ?? null);
       this.#lastClaims.set(peer, { owns, atMs: nowMs });
     }
   }
@@ -301,23 +308,27 @@ export class PeerRangeClaims {
    * Stores a peer's range claim. Returns false if that would exceed MAX_STORED_RANGES.
    * @param others Number of additional ranges and addresses in the same message.
    */
-  storeClaim(partner: HandshakePeer, { version, ring, owns }: RangeClaim, others: number): boolean {
+  storeClaim(
+    peerState: HandshakePeer,
+    { version, ring, owns }: RangeClaim,
+    others: number,
+  ): boolean {
     const ranges = RangeSet.of(owns);
     const told = ranges.ranges.length + others;
-    if (this.#storedCount - partner.told + told > MAX_STORED_RANGES) return false;
-    this.#storedCount += told - partner.told;
-    Object.assign(partner, { told, version, ring, owns: ranges });
-    if (!this.isConsistent(partner)) partner.vote = false;
+    if (this.#storedCount - peerState.told + told > MAX_STORED_RANGES) return false;
+    this.#storedCount += told - peerState.told;
+    Object.assign(peerState, { told, version, ring, owns: ranges });
+    if (!this.isConsistent(peerState)) peerState.vote = false;
     return true;
   }
 
   /** Stores the fields of a handshake other than the range claim. */
-  learnUse(partner: HandshakePeer, message: RangeHandshakeMessage): void {
-    partner.readiness = message.readiness;
-    partner.universe = message.universe;
-    partner.uses = RangeSet.of(message.uses);
-    partner.wanted = message.wanted;
-    partner.shared = message.shared;
+  learnUse(peerState: HandshakePeer, message: RangeHandshakeMessage): void {
+    peerState.readiness = message.readiness;
+    peerState.universe = message.universe;
+    peerState.uses = RangeSet.of(message.uses);
+    peerState.wanted = message.wanted;
+    peerState.shared = message.shared;
     this.revision++;
   }
 
@@ -326,9 +337,9 @@ export class PeerRangeClaims {
    * has no ring.
    */
   storeLegacyState(from: PeerName, ring: bigint, universe: AddressRange | null): void {
-    const partner = this.#all.get(from) as HandshakePeer;
-    partner.ring = ring;
-    partner.universe = universe;
+    const peerState = this.#all.get(from) as HandshakePeer;
+    peerState.ring = ring;
+    peerState.universe = universe;
     const isNew =
       ring !== 0n && this.#countsForRingChoice(from) && this.#legacyRings.size < MAX_RINGS;
     if (isNew) this.#legacyRings.add(ring);
@@ -336,12 +347,12 @@ export class PeerRangeClaims {
   }
 
   /** Returns whether the peer's range claim is compatible with the local claim. */
-  isConsistent(partner: HandshakePeer): boolean {
+  isConsistent(peerState: HandshakePeer): boolean {
     const { ring, universe, owns } = this.#deps.word();
-    if (partner.ring === 0n || ring === 0n) return true;
-    if (partner.universe !== null && !isSameRange(partner.universe, universe)) return true;
-    if (partner.ring !== ring) return false;
-    return owns.every((range) => partner.owns.countWithin(range) === 0);
+    if (peerState.ring === 0n || ring === 0n) return true;
+    if (peerState.universe !== null && !isSameRange(peerState.universe, universe)) return true;
+    if (peerState.ring !== ring) return false;
+    return owns.every((range) => peerState.owns.countWithin(range) === 0);
   }
 
   /**
@@ -354,24 +365,25 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns the peer's epoch if its range claim can be confirmed, or 0 otherwise. A confirmation is
-   * a promise not to allocate from those ranges.
+   * Returns the value that confirms the peer's range claim (the peer's epoch), or 0 if the claim
+   * cannot be confirmed. By confirming, this peer promises not to allocate from the claimed ranges.
    */
-  confirms(peer: PeerName, partner: HandshakePeer): bigint {
-    const isTrue = this.isConsistent(partner) && this.agrees(peer, partner);
-    return isTrue && this.#deps.mayConfirm(peer) ? partner.epoch : 0n;
+  confirms(peer: PeerName, peerState: HandshakePeer): bigint {
+    const isTrue = this.isConsistent(peerState) && this.agrees(peer, peerState);
+    return isTrue && this.#deps.mayConfirm(peer) ? peerState.epoch : 0n;
   }
 
   /**
-   * Returns whether to request the peer's ring, because it may be newer than the local copy or is
-   * the preferred ring.
+   * Returns whether to request the peer's ring. The ring is needed if it may be newer than the
+   * local copy, or if it should replace the local ring.
    */
-  wantsRing(peer: PeerName, partner: HandshakePeer, nowMs: number): boolean {
+  wantsRing(peer: PeerName, peerState: HandshakePeer, nowMs: number): boolean {
     const { ring, universe } = this.#deps.word();
-    if (partner.ring === null || partner.ring === 0n) return false;
-    if (partner.universe !== null && !isSameRange(partner.universe, universe)) return false;
-    if (partner.ring === ring) return !this.isConsistent(partner) || !this.agrees(peer, partner);
-    return partner.ring === this.preferredRing(nowMs);
+    if (peerState.ring === null || peerState.ring === 0n) return false;
+    if (peerState.universe !== null && !isSameRange(peerState.universe, universe)) return false;
+    if (peerState.ring === ring)
+      return !this.isConsistent(peerState) || !this.agrees(peer, peerState);
+    return peerState.ring === this.preferredRing(nowMs);
   }
 
   /**
@@ -381,18 +393,18 @@ export class PeerRangeClaims {
    */
   isHeldBy(peer: PeerName, address: number): boolean {
     if (!this.#deps.mayConfirm(peer)) return false;
-    const partner = this.#all.get(peer);
-    if (partner === undefined || !this.#known.has(peer)) {
+    const peerState = this.#all.get(peer);
+    if (peerState === undefined || !this.#known.has(peer)) {
       const last = this.#lastClaims.get(peer);
       return last !== undefined && (last.owns?.has(address) ?? true);
     }
-    return partner.ring === null || partner.owns.has(address);
+    return peerState.ring === null || peerState.owns.has(address);
   }
 
   /**
-   * Returns whether `peer` claims the address while `silent`, its owner in the local ring, has
-   * timed out without sending anything. Otherwise a fake owner that never responds would keep its
-   * ranges forever.
+   * Returns whether the claim of `peer` to the address overrides the local ring. This is the case
+   * if the owner in the local ring, `silent`, has sent nothing within the timeout. Without this
+   * rule, a fake owner that never responds would keep its ranges forever.
    */
   outweighs(peer: PeerName, silent: PeerName, address: number, nowMs: number): boolean {
     const [claimant, owner] = [this.#all.get(peer), this.#all.get(silent)];
@@ -402,30 +414,30 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Counts the range owners' votes on the local ranges. Absent owners are only counted just after a
-   * peer has connected.
+   * Counts how many range owners confirm or reject the local ranges. Unreachable owners only count
+   * as voters for GATHERING_MS after a peer has connected.
    */
   support(nowMs: number): OwnershipVoteResult {
     const isGathering = nowMs - this.#lastConnectMs < GATHERING_MS;
     let [voters, agree, disagree] = [1, 1, 0];
     for (const peer of this.#deps.owners()) {
-      const partner = this.#all.get(peer);
+      const peerState = this.#all.get(peer);
       if (peer === this.#localPeer) continue;
-      const isPresent = partner !== undefined && this.#known.has(peer) && !partner.isSilent;
+      const isPresent = peerState !== undefined && this.#known.has(peer) && !peerState.isSilent;
       if (!isPresent && !isGathering) continue;
       // Legacy peers do not count as voters, because they never answer handshakes.
-      if (isPresent && partner.epoch === 0n && !this.#deps.isV3Peer(peer)) continue;
+      if (isPresent && peerState.epoch === 0n && !this.#deps.isV3Peer(peer)) continue;
       voters++;
-      if (isPresent && partner.vote === true && this.#coversAll(partner)) agree++;
-      if (isPresent && partner.vote === false) disagree++;
+      if (isPresent && peerState.vote === true && this.#coversAll(peerState)) agree++;
+      if (isPresent && peerState.vote === false) disagree++;
     }
     if (agree > 1 && 2 * agree > voters) return 'most';
     return voters === 1 || 2 * disagree >= voters ? 'few' : 'unknown';
   }
 
-  /** Returns whether the peer has voted on a claim that covers all current local ranges. */
-  hasVoted(partner: HandshakePeer): boolean {
-    return partner.vote !== null && this.#coversAll(partner);
+  /** Returns whether the peer has confirmed or rejected the local ranges since they last grew. */
+  hasVoted(peerState: HandshakePeer): boolean {
+    return peerState.vote !== null && this.#coversAll(peerState);
   }
 
   #coversAll({ answered }: HandshakePeer): boolean {
@@ -437,8 +449,8 @@ export class PeerRangeClaims {
    * @param objects Whether the neighbour's ring assigns disputed addresses to a different claimant.
    */
   noteCopy(from: PeerName, objects: boolean): void {
-    const partner = this.#all.get(from);
-    if (partner !== undefined) partner.objects = objects;
+    const peerState = this.#all.get(from);
+    if (peerState !== undefined) peerState.objects = objects;
   }
 
   /**
@@ -457,8 +469,9 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns whether the peer's ring counts when choosing between rings. The check is needed because
-   * any host can send messages under a fake peer name, and any member can add keyless peers to the
+   * Returns whether to consider the peer's ring when choosing between rings. The peer must be in
+   * the topology, because any host can send messages under a fake peer name. Unless legacy peers
+   * are admitted, it must also have a host key, because any member can add fake peers to the
    * topology.
    */
   #countsForRingChoice(peer: PeerName): boolean {
@@ -467,44 +480,44 @@ export class PeerRangeClaims {
   }
 
   /**
-   * Returns the ID of the ring to keep, or null if there is no ring or some connected peers have
-   * not reported theirs yet.
+   * Returns the ID of the ring that all connected peers should use. Returns null if no peer has a
+   * ring, or if some peers have not reported their ring yet.
    */
   preferredRing(nowMs: number): bigint | null {
-    const own = this.#deps.word();
+    const local = this.#deps.word();
     const others: bigint[] = [];
-    const readiness = new Map([[own.ring, own.readiness]]);
+    const readiness = new Map([[local.ring, local.readiness]]);
     let isComplete = true;
     for (const [peer, { ring, universe, sinceMs, readiness: theirs }] of this.#all) {
       if (!this.#known.has(peer)) continue;
       if (ring === null && nowMs - sinceMs < FIRST_MESSAGE_TIMEOUT_MS) isComplete = false;
       if (ring === null || !this.#countsForRingChoice(peer)) continue;
-      if (universe !== null && !isSameRange(universe, own.universe)) continue;
+      if (universe !== null && !isSameRange(universe, local.universe)) continue;
       others.push(ring);
       readiness.set(ring, Math.min(theirs, readiness.get(ring) ?? theirs));
     }
-    const best = chooseRing([own.ring, ...others], this.#legacyRings, readiness);
+    const best = chooseRing([local.ring, ...others], this.#legacyRings, readiness);
     if (best === null) return null;
     // A legacy peer's ring wins immediately, because legacy peers close the connection when they
     // receive a different ring.
-    const isDecided = isComplete || own.ring === 0n || this.#legacyRings.has(best);
+    const isDecided = isComplete || local.ring === 0n || this.#legacyRings.has(best);
     return isDecided ? best : null;
   }
 
   /**
-   * Returns whether all connected peers share one ring, or the local ring is preferred and another
-   * peer already has it. The second condition is needed because hosts with separate rings may each
-   * briefly prefer their own.
+   * Returns whether the local ring is final: either all connected peers share it, or it is the
+   * preferred ring and at least one other peer uses it. Being preferred is not enough, because
+   * hosts with different rings may each briefly prefer their own.
    */
   isRingAgreed(nowMs: number): boolean {
-    const own = this.#deps.word();
-    const partners = [...this.#all];
+    const local = this.#deps.word();
+    const peerStates = [...this.#all];
     const mayHaveOther = ([peer, { ring, universe }]: [PeerName, HandshakePeer]): boolean =>
-      (ring === null ? this.#deps.isV3Peer(peer) : ring !== 0n && ring !== own.ring) &&
-      isSameRange(universe ?? own.universe, own.universe);
-    if (!partners.some(mayHaveOther)) return true;
-    const isShared = partners.some(([, { ring }]) => ring === own.ring);
-    return isShared && (this.preferredRing(nowMs) ?? own.ring) === own.ring;
+      (ring === null ? this.#deps.isV3Peer(peer) : ring !== 0n && ring !== local.ring) &&
+      isSameRange(universe ?? local.universe, local.universe);
+    if (!peerStates.some(mayHaveOther)) return true;
+    const isShared = peerStates.some(([, { ring }]) => ring === local.ring);
+    return isShared && (this.preferredRing(nowMs) ?? local.ring) === local.ring;
   }
 }
 

@@ -33,21 +33,27 @@ import {
 import { SharedAddresses, type SharedAddressesDeps } from './shared-addresses.js';
 
 /**
- * How long to wait for a v3 peer's confirmation. A dead peer leaves the topology well before this
- * expires.
+ * How long to wait for a v3 peer to confirm the local ranges. A dead peer is removed from the
+ * topology well before this timeout expires.
  */
 const CONFIRM_TIMEOUT_MS = 60_000;
-/** How long to track a peer that sends messages before it appears in the topology. */
+/**
+ * How long to keep the handshake state of a peer that has sent a message but is not in the topology
+ * yet.
+ */
 const EARLY_MS = 5_000;
-/** Quiet period after which peers outside the topology may pause allocation again. */
+/**
+ * Messages from peers that are not in the topology can pause allocation only briefly. They can
+ * pause it again only after no such message has arrived for this long.
+ */
 const EARLY_PAUSE_MS = 60_000;
 const FIRST_PAUSE_MS = 50;
 const MAX_PAUSE_MS = 2_000;
-/** Time without a new epoch after which the backoff between epochs is reset. */
+/** The backoff between handshake epochs is reset if no new epoch has started for this long. */
 const QUIET_MS = 10_000;
 /**
- * Interval for polling peers that use duplicate or stranded addresses, which they may release
- * without notice.
+ * Interval for polling peers that use addresses outside their own ranges or duplicate addresses.
+ * Such peers may release the addresses without notifying this peer.
  */
 const REFRESH_MS = 10_000;
 
@@ -56,7 +62,9 @@ export interface RangeHandshakesDeps extends PeerRangeClaimsDeps, SharedAddresse
   /** Returns the owner of an address according to the local ring. */
   readonly ownerOf: (address: number) => PeerName;
   readonly send: (to: PeerName, handshake: RangeHandshakeMessage) => void;
-  /** Prompts a peer of unknown version to send its state. */
+  /**
+   * Prompts a peer to send its IPAM state, which reveals whether it is a v3 peer or a legacy peer.
+   */
   readonly ping: (to: PeerName) => void;
   readonly sendRing: (to: PeerName) => void;
   /** Called when a peer is configured with a different allocation range. */
@@ -83,8 +91,8 @@ export class RangeHandshakes {
   /** Peers whose confirmation is outstanding. BOUNDED by the size of the peer table. */
   readonly #awaited = new Set<PeerName>();
   /**
-   * Start time of the current burst of messages from peers outside the topology, and the time of
-   * the latest one.
+   * The times of the first and the latest message in the current burst of messages from peers that
+   * are not in the topology.
    */
   #early = { sinceMs: Number.NEGATIVE_INFINITY, lastMs: Number.NEGATIVE_INFINITY };
   #epoch: bigint;
@@ -121,21 +129,22 @@ export class RangeHandshakes {
    */
   updateTopology(known: ReadonlySet<PeerName>, nowMs: number): void {
     if (!this.isOn) return;
-    const { claims: partners } = this;
-    const before = partners.known;
-    partners.updateTopology(known, nowMs);
-    for (const [peer, { heardMs }] of partners.all) {
+    const { claims } = this;
+    const before = claims.known;
+    claims.updateTopology(known, nowMs);
+    for (const [peer, { heardMs }] of claims.all) {
       if (known.has(peer) || nowMs - heardMs < EARLY_MS) continue;
-      partners.forget(peer);
+      claims.forget(peer);
       this.#awaited.delete(peer);
     }
     for (const peer of known) {
       if (peer === this.#localPeer) continue;
-      const partner = partners.get(peer);
-      if (partner === undefined) this.#send(peer, this.#add(peer, nowMs), nowMs);
-      else if (!before.has(peer) && !partner.confirmed) {
-        // The peer sent a message before it appeared in the topology, so it may not be awaited yet.
-        partner.sinceMs = nowMs;
+      const peerState = claims.get(peer);
+      if (peerState === undefined) this.#send(peer, this.#add(peer, nowMs), nowMs);
+      else if (!before.has(peer) && !peerState.confirmed) {
+        // The peer sent a message before it appeared in the topology. Make sure that allocation now
+        // waits for its confirmation.
+        peerState.sinceMs = nowMs;
         this.#awaited.add(peer);
       }
     }
@@ -144,12 +153,12 @@ export class RangeHandshakes {
   /** Starts a new epoch and asks all peers to confirm the local ranges again. */
   renew(nowMs: number): void {
     if (!this.isOn) return;
-    for (const [peer, partner] of this.claims.all) {
-      partner.sinceMs = nowMs;
-      partner.confirmed = false;
-      partner.vote = null;
-      partner.isSilent = false;
-      this.#await(peer, partner, nowMs);
+    for (const [peer, peerState] of this.claims.all) {
+      peerState.sinceMs = nowMs;
+      peerState.confirmed = false;
+      peerState.vote = null;
+      peerState.isSilent = false;
+      this.#await(peer, peerState, nowMs);
     }
     // Rate-limit new epochs, so that peers with a persistent conflict do not flood each other.
     const { atMs, pauseMs } = this.#renewal;
@@ -164,10 +173,10 @@ export class RangeHandshakes {
       isDue: false,
     };
     this.#epoch = newEpoch(this.#deps.random);
-    for (const [peer, partner] of this.claims.all) {
-      partner.asked = null;
-      this.#resetBackoff(partner);
-      this.#send(peer, partner, nowMs);
+    for (const [peer, peerState] of this.claims.all) {
+      peerState.asked = null;
+      this.#resetBackoff(peerState);
+      this.#send(peer, peerState, nowMs);
     }
   }
 
@@ -176,14 +185,15 @@ export class RangeHandshakes {
    * conflict.
    */
   retry(nowMs: number): void {
-    const { claims: partners } = this;
+    const { claims } = this;
     const { ring } = this.#deps.word();
-    for (const [peer, partner] of partners.all) {
-      const isOther = partner.ring !== null && partner.ring !== 0n && partner.ring !== ring;
-      if (isOther && !partners.isConsistent(partner)) this.#await(peer, partner, nowMs);
+    for (const [peer, peerState] of claims.all) {
+      const isOther = peerState.ring !== null && peerState.ring !== 0n && peerState.ring !== ring;
+      if (isOther && !claims.isConsistent(peerState)) this.#await(peer, peerState, nowMs);
     }
-    for (const [peer, partner] of partners.all) {
-      if (partner.isRefused || this.#awaited.has(peer)) this.#sendIfChanged(peer, partner, nowMs);
+    for (const [peer, peerState] of claims.all) {
+      if (peerState.isRefused || this.#awaited.has(peer))
+        this.#sendIfChanged(peer, peerState, nowMs);
     }
   }
 
@@ -193,92 +203,96 @@ export class RangeHandshakes {
    */
   handle(from: PeerName, message: RangeHandshakeMessage, nowMs: number): boolean {
     if (from === this.#localPeer || !this.isOn) return true;
-    const { claims: partners } = this;
-    const { claim: word, uses, wanted, shared } = message;
-    const ringWas = partners.get(from)?.ring ?? null;
-    const partner = this.#senderState(from, word, nowMs);
-    if (partner === null) return false;
-    // Ignore an acknowledgement of a sequence number that was never sent. It predates a restart of
-    // one of the peers.
-    const answers = message.answers <= partner.sent ? message.answers : 0n;
-    // Ignore reordered messages. The stored sequence number may have been forged, so a message that
-    // acknowledges a newer local message is always accepted.
-    if (message.number < partner.received && answers <= partner.answered) {
-      this.#sendIfChanged(from, partner, nowMs);
+    const { claims } = this;
+    const { claim, uses, wanted, shared } = message;
+    const ringWas = claims.get(from)?.ring ?? null;
+    const peerState = this.#senderState(from, claim, nowMs);
+    if (peerState === null) return false;
+    // Ignore an acknowledgement of a sequence number that this peer never sent. Such an
+    // acknowledgement refers to a message from before a restart.
+    const answers = message.answers <= peerState.sent ? message.answers : 0n;
+    // Ignore messages that arrive out of order. However, always accept a message that acknowledges
+    // a more recent local message, because the stored sequence number may have been forged.
+    if (message.number < peerState.received && answers <= peerState.answered) {
+      this.#sendIfChanged(from, peerState, nowMs);
       return true;
     }
     const others = uses.length + wanted.length + shared.length;
-    if (!partners.storeClaim(partner, word, others)) return false;
-    if (message.epoch !== partner.epoch) this.#resetBackoff(partner);
-    partner.epoch = message.epoch;
-    partner.received = message.number;
-    if (answers > partner.answered) partner.answered = answers;
-    if (message.confirms === this.#epoch) partner.vote = partners.isConsistent(partner);
-    else if (partner.asked !== null && answers >= partner.asked) partner.vote = false;
-    partners.learnUse(partner, message);
-    partner.isSilent = false;
+    if (!claims.storeClaim(peerState, claim, others)) return false;
+    if (message.epoch !== peerState.epoch) this.#resetBackoff(peerState);
+    peerState.epoch = message.epoch;
+    peerState.received = message.number;
+    if (answers > peerState.answered) peerState.answered = answers;
+    if (message.confirms === this.#epoch) peerState.vote = claims.isConsistent(peerState);
+    else if (peerState.asked !== null && answers >= peerState.asked) peerState.vote = false;
+    claims.learnUse(peerState, message);
+    peerState.isSilent = false;
     if (!isSameRange(message.universe, this.#deps.word().universe)) {
       this.#deps.onOtherRange(from, message.universe);
     }
-    this.#recordTransfer(from, partner, message);
+    this.#recordTransfer(from, peerState, message);
     const isConfirmed =
-      message.confirms === this.#epoch && !this.#renewal.isDue && partners.isConsistent(partner);
-    if (isConfirmed && !partner.confirmed) this.#resetBackoff(partner);
-    partner.confirmed = isConfirmed;
+      message.confirms === this.#epoch && !this.#renewal.isDue && claims.isConsistent(peerState);
+    if (isConfirmed && !peerState.confirmed) this.#resetBackoff(peerState);
+    peerState.confirmed = isConfirmed;
     if (isConfirmed) this.#awaited.delete(from);
-    else this.#await(from, partner, nowMs);
-    // Send our ring if the peer asked for it, or if the copies differ and the peer's may be stale.
-    if (message.wantsRing || !partners.agrees(from, partner)) this.#deps.sendRing(from);
-    const isDue = message.wantsClaim || !isConfirmed || this.#hasNewDuplicates(from, partner);
-    if (message.wantsClaim && wanted.length > 0) this.#send(from, partner, nowMs);
-    else if (isDue) this.#sendIfChanged(from, partner, nowMs);
-    if (ringWas !== word.ring) this.#askForRing(nowMs);
+    else this.#await(from, peerState, nowMs);
+    // Send the local ring if the peer requested it, or if the peer's range claim contradicts it. In
+    // the latter case, the peer's ring may be stale.
+    if (message.wantsRing || !claims.agrees(from, peerState)) this.#deps.sendRing(from);
+    const isDue = message.wantsClaim || !isConfirmed || this.#hasNewDuplicates(from, peerState);
+    if (message.wantsClaim && wanted.length > 0) this.#send(from, peerState, nowMs);
+    else if (isDue) this.#sendIfChanged(from, peerState, nowMs);
+    if (ringWas !== claim.ring) this.#askForRing(nowMs);
     this.#deps.onNews();
     return true;
   }
 
   /**
-   * Returns whether a range claim received with a ring is new and refers to the local ring. Claims
-   * for other rings are only accepted in handshakes, which also carry the peer's readiness to give
-   * its ring up.
+   * Returns whether a range claim that arrived with a ring is new and refers to the local ring.
+   * Claims for other rings are only accepted in handshakes, because choosing between rings also
+   * requires the handshake's `readiness` score.
    */
-  isNewClaim(from: PeerName, word: RangeClaim): boolean {
-    const { claims: partners } = this;
+  isNewClaim(from: PeerName, claim: RangeClaim): boolean {
+    const { claims } = this;
     if (!this.isOn || from === this.#localPeer) return false;
-    if (word.ring !== partners.localClaim.ring) return false;
-    const partner = partners.get(from);
-    return partner?.uid !== word.uid || partner.version < word.version;
+    if (claim.ring !== claims.localClaim.ring) return false;
+    const peerState = claims.get(from);
+    return peerState?.uid !== claim.uid || peerState.version < claim.version;
   }
 
   /** Stores a range claim that arrived with a peer's ring. */
-  handleClaim(from: PeerName, word: RangeClaim, nowMs: number): void {
-    const partner = this.#senderState(from, word, nowMs);
-    if (partner === null || partner.version >= word.version) return;
-    this.claims.storeClaim(partner, word, partner.told - partner.owns.ranges.length);
+  handleClaim(from: PeerName, claim: RangeClaim, nowMs: number): void {
+    const peerState = this.#senderState(from, claim, nowMs);
+    if (peerState === null || peerState.version >= claim.version) return;
+    this.claims.storeClaim(peerState, claim, peerState.told - peerState.owns.ranges.length);
   }
 
   /**
-   * Replies to a ping from a peer that does not know our version, for example because it has
-   * restarted.
+   * Replies to a ping from a peer that does not know whether this host is a v3 peer, for example
+   * because the sender has restarted.
    */
   handlePing(from: PeerName, nowMs: number): void {
-    const partner = this.claims.get(from);
-    if (partner !== undefined && this.#deps.isV3Peer(from))
-      this.#sendIfChanged(from, partner, nowMs);
+    const peerState = this.claims.get(from);
+    if (peerState !== undefined && this.#deps.isV3Peer(from))
+      this.#sendIfChanged(from, peerState, nowMs);
   }
 
-  /** Handles a gossip state that the peer itself wrote. `ring` is 0 if the peer has no ring. */
+  /**
+   * Handles a gossip state that originated from the peer `from`, rather than from a relay. `ring`
+   * is the peer's ring ID, or 0 if it has no ring.
+   */
   handleState(from: PeerName, ring: bigint, universe: AddressRange | null, nowMs: number): void {
     if (from === this.#localPeer || !this.isOn) return;
-    const partner = this.claims.get(from) ?? this.#add(from, nowMs);
-    partner.heardMs = nowMs;
+    const peerState = this.claims.get(from) ?? this.#add(from, nowMs);
+    peerState.heardMs = nowMs;
     if (this.#deps.isV3Peer(from) || this.#deps.isMember(from)) {
       // The peer is now known to be a v3 peer, so start the handshake.
-      if (partner.epoch === 0n) this.#sendIfChanged(from, partner, nowMs);
+      if (peerState.epoch === 0n) this.#sendIfChanged(from, peerState, nowMs);
       return;
     }
     this.claims.storeLegacyState(from, ring, universe);
-    partner.confirmed = true;
+    peerState.confirmed = true;
     this.#awaited.delete(from);
     this.#deps.onNews();
   }
@@ -288,24 +302,25 @@ export class RangeHandshakes {
       this.renew(nowMs);
     }
     for (const peer of this.#awaited) {
-      const partner = this.claims.get(peer) as HandshakePeer;
-      if (this.#hasTimedOut(peer, partner, nowMs)) {
-        partner.isSilent = partner.vote === null && this.#isAnswerable(peer);
+      const peerState = this.claims.get(peer) as HandshakePeer;
+      if (this.#hasTimedOut(peer, peerState, nowMs)) {
+        peerState.isSilent = peerState.vote === null && this.#isAnswerable(peer);
         this.#awaited.delete(peer);
         this.#deps.onNews();
-      } else if (nowMs >= partner.repeatAtMs) this.#send(peer, partner, nowMs);
+      } else if (nowMs >= peerState.repeatAtMs) this.#send(peer, peerState, nowMs);
     }
   }
 
   /** Runs every TICK_MS. Sends changed range claims and refreshes stale handshakes. */
   handleTick(nowMs: number): void {
     const { version } = this.claims.localClaim;
-    for (const [peer, partner] of this.claims.all) {
+    for (const [peer, peerState] of this.claims.all) {
       if (!this.#deps.isV3Peer(peer)) continue;
-      if (partner.toldVersion !== version) this.#send(peer, partner, nowMs);
-      const isStale = nowMs - partner.saidMs >= REFRESH_MS;
-      const matters = partner.uses.size + partner.shared.length > 0 || !partner.confirmed;
-      if (isStale && (matters || partner.request !== null)) this.#send(peer, partner, nowMs, true);
+      if (peerState.toldVersion !== version) this.#send(peer, peerState, nowMs);
+      const isStale = nowMs - peerState.saidMs >= REFRESH_MS;
+      const matters = peerState.uses.size + peerState.shared.length > 0 || !peerState.confirmed;
+      if (isStale && (matters || peerState.request !== null))
+        this.#send(peer, peerState, nowMs, true);
     }
     this.#askForRing(nowMs);
   }
@@ -324,42 +339,45 @@ export class RangeHandshakes {
 
   /** Immediately sends the locally owned and used ranges to all peers. */
   sendToAll(nowMs: number): void {
-    for (const [peer, partner] of this.claims.all) this.#send(peer, partner, nowMs);
+    for (const [peer, peerState] of this.claims.all) this.#send(peer, peerState, nowMs);
   }
 
-  /** Notifies the peers that have duplicate addresses after local addresses were released. */
+  /**
+   * Notifies peers that local addresses have been released. Only peers that have reported duplicate
+   * addresses are notified.
+   */
   notifyDuplicateOwners(nowMs: number): void {
-    for (const [peer, partner] of this.claims.all) {
-      if (partner.shared.length > 0) this.#sendIfChanged(peer, partner, nowMs);
+    for (const [peer, peerState] of this.claims.all) {
+      if (peerState.shared.length > 0) this.#sendIfChanged(peer, peerState, nowMs);
     }
   }
 
   /** Resends the handshake to a peer that owns addresses in use on this host. */
   remind(peer: PeerName, nowMs: number): void {
-    const partner = this.claims.get(peer);
-    if (partner !== undefined) this.#sendIfChanged(peer, partner, nowMs);
+    const peerState = this.claims.get(peer);
+    if (peerState !== undefined) this.#sendIfChanged(peer, peerState, nowMs);
   }
 
   /**
-   * Asks the range owners that have not voted yet to vote, because another peer claims a local
-   * range.
+   * Asks the range owners that have not voted yet to confirm or reject the local ranges. Call this
+   * when another peer claims a local range.
    */
   askOwners(nowMs: number): void {
     for (const peer of this.#deps.owners()) {
-      const partner = this.claims.get(peer);
-      if (partner === undefined || !this.#isAnswerable(peer)) continue;
-      const isOpen = !this.claims.hasVoted(partner);
-      if (isOpen && nowMs - partner.saidMs >= FIRST_PAUSE_MS)
-        this.#send(peer, partner, nowMs, true);
+      const peerState = this.claims.get(peer);
+      if (peerState === undefined || !this.#isAnswerable(peer)) continue;
+      const isOpen = !this.claims.hasVoted(peerState);
+      if (isOpen && nowMs - peerState.saidMs >= FIRST_PAUSE_MS)
+        this.#send(peer, peerState, nowMs, true);
     }
   }
 
   #askAll(nowMs: number): ReadonlyMap<PeerName, bigint> {
     const asked = new Map<PeerName, bigint>();
-    for (const [peer, partner] of this.claims.all) {
+    for (const [peer, peerState] of this.claims.all) {
       if (!this.#deps.isV3Peer(peer)) continue;
-      this.#send(peer, partner, nowMs, true);
-      asked.set(peer, partner.sent);
+      this.#send(peer, peerState, nowMs, true);
+      asked.set(peer, peerState.sent);
     }
     return asked;
   }
@@ -370,101 +388,102 @@ export class RangeHandshakes {
     if (nowMs - this.#ringAskedMs < FIRST_PAUSE_MS) return;
     const preferred = this.claims.preferredRing(nowMs);
     if (preferred === null || preferred === ring) return;
-    const owner = [...this.claims.all].find(([, partner]) => partner.ring === preferred);
+    const owner = [...this.claims.all].find(([, peerState]) => peerState.ring === preferred);
     if (owner !== undefined) this.#send(...owner, nowMs);
   }
 
   // Range transfers. A peer must acknowledge each transfer before it receives the next.
 
   /**
-   * Returns whether space may be transferred to a peer, which must have the same ring and have
-   * acknowledged the last transfer. Otherwise the request is deferred and a handshake is sent. The
-   * caller should then call `takeRequests` after the next update.
+   * Returns whether a range may be transferred to a peer. The peer must have the same ring, and
+   * must have acknowledged the previous transfer. Otherwise, this defers the peer's request and
+   * sends a handshake, and `takeRequests` returns the request later.
    */
   mayGive(to: PeerName, range: AddressRange, nowMs: number): boolean {
     if (!this.isOn) return true;
-    const partner = this.claims.get(to) ?? this.#add(to, nowMs);
+    const peerState = this.claims.get(to) ?? this.#add(to, nowMs);
     const { ring } = this.#deps.word();
-    if (partner.ring === ring && partner.gift === null) return true;
-    partner.request = range;
-    if (partner.gift !== null) this.#deps.sendRing(to);
-    this.#send(to, partner, nowMs);
+    if (peerState.ring === ring && peerState.gift === null) return true;
+    peerState.request = range;
+    if (peerState.gift !== null) this.#deps.sendRing(to);
+    this.#send(to, peerState, nowMs);
     return false;
   }
 
   /** Defers a space request that cannot be served now. `takeRequests` returns it later. */
   defer(from: PeerName, range: AddressRange): void {
-    const partner = this.claims.get(from);
-    if (partner !== undefined) partner.request = range;
+    const peerState = this.claims.get(from);
+    if (peerState !== undefined) peerState.request = range;
   }
 
   /** Removes and returns the deferred space requests that can now be served. */
   takeRequests(): { readonly peer: PeerName; readonly range: AddressRange }[] {
     const { ring } = this.#deps.word();
     const ready: { peer: PeerName; range: AddressRange }[] = [];
-    for (const [peer, partner] of this.claims.all) {
-      if (partner.request === null || partner.gift !== null || partner.ring !== ring) continue;
-      ready.push({ peer, range: partner.request });
-      partner.request = null;
+    for (const [peer, peerState] of this.claims.all) {
+      if (peerState.request === null || peerState.gift !== null || peerState.ring !== ring)
+        continue;
+      ready.push({ peer, range: peerState.request });
+      peerState.request = null;
     }
     return ready;
   }
 
   noteGiven(to: PeerName, range: AddressRange): void {
-    const partner = this.claims.get(to);
-    if (partner !== undefined) partner.gift = range;
+    const peerState = this.claims.get(to);
+    if (peerState !== undefined) peerState.gift = range;
   }
 
   /**
-   * Treats the last transfer as acknowledged if the peer's own ring no longer assigns that range to
-   * this peer.
+   * Treats the last range transfer to `peer` as acknowledged if that peer's ring no longer lists
+   * the local peer as the range's owner.
    */
   noteOwner(peer: PeerName, ownerOf: (address: number) => PeerName): void {
-    const partner = this.claims.get(peer);
-    if (partner?.gift == null || ownerOf(partner.gift.start) === this.#localPeer) return;
-    partner.gift = null;
+    const peerState = this.claims.get(peer);
+    if (peerState?.gift == null || ownerOf(peerState.gift.start) === this.#localPeer) return;
+    peerState.gift = null;
   }
 
   #recordTransfer(
     from: PeerName,
-    partner: HandshakePeer,
+    peerState: HandshakePeer,
     { gift, accepted }: RangeHandshakeMessage,
   ): void {
     const isKnown = gift !== null && this.#deps.ownerOf(gift.start) !== from;
-    partner.accepted = isKnown ? gift : null;
-    if (accepted !== null && partner.gift?.start === accepted.start) partner.gift = null;
+    peerState.accepted = isKnown ? gift : null;
+    if (accepted !== null && peerState.gift?.start === accepted.start) peerState.gift = null;
   }
 
   // Tracking of outstanding confirmations.
 
   #add(peer: PeerName, nowMs: number): HandshakePeer {
-    const partner = this.claims.add(peer, nowMs);
-    this.#resetBackoff(partner);
-    this.#await(peer, partner, nowMs);
-    return partner;
+    const peerState = this.claims.add(peer, nowMs);
+    this.#resetBackoff(peerState);
+    this.#await(peer, peerState, nowMs);
+    return peerState;
   }
 
   /**
    * Returns the state for the sender of a range claim, resetting it if the sender has restarted.
    * Returns null if the claim is from a previous router process or the peer table is full.
    */
-  #senderState(from: PeerName, word: RangeClaim, nowMs: number): HandshakePeer | null {
-    if (!this.claims.acceptsClaim(from, word)) return null;
-    const partner = this.claims.get(from) ?? this.#add(from, nowMs);
-    partner.heardMs = nowMs;
-    const { uid } = word;
-    if (partner.uid !== uid) {
-      Object.assign(partner, { uid, version: 0n, received: 0n, answered: 0n, epoch: 0n });
+  #senderState(from: PeerName, claim: RangeClaim, nowMs: number): HandshakePeer | null {
+    if (!this.claims.acceptsClaim(from, claim)) return null;
+    const peerState = this.claims.get(from) ?? this.#add(from, nowMs);
+    peerState.heardMs = nowMs;
+    const { uid } = claim;
+    if (peerState.uid !== uid) {
+      Object.assign(peerState, { uid, version: 0n, received: 0n, answered: 0n, epoch: 0n });
     }
-    return partner;
+    return peerState;
   }
 
   /**
    * Pauses allocation until the peer confirms. An attacker can send messages under fake peer names,
    * so all peers outside the topology share a single timeout.
    */
-  #await(peer: PeerName, partner: HandshakePeer, nowMs: number): void {
-    if (this.#hasTimedOut(peer, partner, nowMs)) return;
+  #await(peer: PeerName, peerState: HandshakePeer, nowMs: number): void {
+    if (this.#hasTimedOut(peer, peerState, nowMs)) return;
     if (!this.claims.known.has(peer)) {
       const { sinceMs, lastMs } = this.#early;
       const isFirst = nowMs - lastMs >= EARLY_PAUSE_MS;
@@ -475,8 +494,8 @@ export class RangeHandshakes {
   }
 
   /**
-   * Returns whether to stop waiting for the peer's confirmation. The timeout is shorter if the peer
-   * cannot reply or has been outvoted.
+   * Returns whether to stop waiting for the peer to confirm the local ranges. The timeout is
+   * shorter if the peer cannot reply, or if it rejects ranges that a majority have confirmed.
    */
   #hasTimedOut(peer: PeerName, { sinceMs, vote }: HandshakePeer, nowMs: number): boolean {
     const passedMs = nowMs - sinceMs;
@@ -494,71 +513,71 @@ export class RangeHandshakes {
   // Sending handshakes.
 
   /** Resets the backoff and duplicate suppression, so that the next message is sent promptly. */
-  #resetBackoff(partner: HandshakePeer): void {
-    partner.pauseMs = FIRST_PAUSE_MS;
-    partner.summary = '';
+  #resetBackoff(peerState: HandshakePeer): void {
+    peerState.pauseMs = FIRST_PAUSE_MS;
+    peerState.summary = '';
   }
 
   /** Sends a handshake, unless an identical one was sent recently. */
-  #sendIfChanged(peer: PeerName, partner: HandshakePeer, nowMs: number): void {
-    const isRecent = nowMs - partner.saidMs < partner.pauseMs / 2;
+  #sendIfChanged(peer: PeerName, peerState: HandshakePeer, nowMs: number): void {
+    const isRecent = nowMs - peerState.saidMs < peerState.pauseMs / 2;
     const isDuplicate = (): boolean =>
-      partner.summary === this.#summary(partner, this.#reply(peer, partner, nowMs));
-    if (!isRecent || !isDuplicate()) this.#send(peer, partner, nowMs);
+      peerState.summary === this.#summary(peerState, this.#reply(peer, peerState, nowMs));
+    if (!isRecent || !isDuplicate()) this.#send(peer, peerState, nowMs);
   }
 
-  #reply(peer: PeerName, partner: HandshakePeer, nowMs: number): Reply {
+  #reply(peer: PeerName, peerState: HandshakePeer, nowMs: number): Reply {
     return {
-      shared: this.shared.with(peer, partner),
-      confirms: this.claims.confirms(peer, partner),
-      wantsRing: this.claims.wantsRing(peer, partner, nowMs),
+      shared: this.shared.with(peer, peerState),
+      confirms: this.claims.confirms(peer, peerState),
+      wantsRing: this.claims.wantsRing(peer, peerState, nowMs),
     };
   }
 
   #summary({ gift, accepted }: HandshakePeer, { confirms, wantsRing, shared }: Reply): string {
-    const word = `${this.claims.localClaim.version} ${startsOf(this.#deps.word().strays)}`;
+    const localState = `${this.claims.localClaim.version} ${startsOf(this.#deps.word().strays)}`;
     const addresses = shared.map(({ address }) => address);
     const gifts = `${gift?.start} ${accepted?.start}`;
-    return `${this.#epoch} ${confirms} ${wantsRing} ${word} ${addresses} ${gifts}`;
+    return `${this.#epoch} ${confirms} ${wantsRing} ${localState} ${addresses} ${gifts}`;
   }
 
-  #hasNewDuplicates(peer: PeerName, partner: HandshakePeer): boolean {
-    const known = new Set(partner.shared.map(({ address }) => address));
-    return this.shared.with(peer, partner).some(({ address }) => !known.has(address));
+  #hasNewDuplicates(peer: PeerName, peerState: HandshakePeer): boolean {
+    const known = new Set(peerState.shared.map(({ address }) => address));
+    return this.shared.with(peer, peerState).some(({ address }) => !known.has(address));
   }
 
-  #send(peer: PeerName, partner: HandshakePeer, nowMs: number, isRefresh = false): void {
+  #send(peer: PeerName, peerState: HandshakePeer, nowMs: number, isRefresh = false): void {
     const { isV3Peer, ping, send, word, used } = this.#deps;
-    partner.repeatAtMs = nowMs + partner.pauseMs;
-    partner.pauseMs = Math.min(2 * partner.pauseMs, MAX_PAUSE_MS);
-    partner.saidMs = nowMs;
+    peerState.repeatAtMs = nowMs + peerState.pauseMs;
+    peerState.pauseMs = Math.min(2 * peerState.pauseMs, MAX_PAUSE_MS);
+    peerState.saidMs = nowMs;
     if (!isV3Peer(peer)) {
       ping(peer);
       return;
     }
-    const reply = this.#reply(peer, partner, nowMs);
-    partner.summary = this.#summary(partner, reply);
-    partner.sent = this.claims.takeNumber();
-    partner.asked ??= partner.sent;
-    partner.isRefused = reply.confirms === 0n && partner.epoch !== 0n;
+    const reply = this.#reply(peer, peerState, nowMs);
+    peerState.summary = this.#summary(peerState, reply);
+    peerState.sent = this.claims.takeNumber();
+    peerState.asked ??= peerState.sent;
+    peerState.isRefused = reply.confirms === 0n && peerState.epoch !== 0n;
     if (reply.wantsRing) this.#ringAskedMs = nowMs;
     const { localClaim } = this.claims;
-    partner.toldVersion = localClaim.version;
+    peerState.toldVersion = localClaim.version;
     const { ring, universe, strays, readiness } = word();
-    const isKnown = partner.ring === null || partner.ring === ring;
+    const isKnown = peerState.ring === null || peerState.ring === ring;
     send(peer, {
       ...reply,
       epoch: this.#epoch,
-      number: partner.sent,
-      answers: partner.received,
+      number: peerState.sent,
+      answers: peerState.received,
       claim: localClaim,
       universe,
       readiness,
-      wantsClaim: isRefresh || !partner.confirmed || partner.request !== null,
+      wantsClaim: isRefresh || !peerState.confirmed || peerState.request !== null,
       uses: (isKnown ? strays : used()).slice(0, MAX_HANDSHAKE_ENTRIES),
       wanted: this.shared.wanted,
-      gift: partner.gift,
-      accepted: partner.accepted,
+      gift: peerState.gift,
+      accepted: peerState.accepted,
     });
   }
 }

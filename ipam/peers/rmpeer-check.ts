@@ -1,16 +1,20 @@
 /**
- * Safety checks for `weave rmpeer`. Taking over a live peer's ranges causes duplicate addresses,
- * and the command may be run long after it was suggested, or on a different host. The checks
- * therefore run again when the command does. The advice in explain-problems.ts uses the same rules.
+ * Safety checks for `weave rmpeer`. Taking over a live peer's ranges causes duplicate addresses.
+ * explain-problems.ts applies these checks before it suggests the command. The command applies them
+ * again, because it may be run much later or on a different host.
  */
 import type { PeerName } from '../../core/peer-name.js';
 import { type IpamPeerTable, MIN_RECLAIM_MS } from './peers.js';
 
-/** Minimum absence before a peer can be removed. It allows time for a reboot or a cable swap. */
+/**
+ * How long a peer must be unreachable before it can be removed. This allows time for a reboot or a
+ * cable swap.
+ */
 export const MIN_ABSENCE_MS = MIN_RECLAIM_MS;
 /**
- * Minimum absence before removal is suggested. It is longer, so that the command also works on a
- * host that lost the peer later.
+ * How long a peer must be unreachable before `weave rmpeer` is suggested. This is longer than
+ * MIN_ABSENCE_MS, so that the command also succeeds on a host that lost contact with the peer
+ * later.
  */
 const ADVISED_ABSENCE_MS = 2 * MIN_ABSENCE_MS;
 
@@ -23,7 +27,7 @@ export interface PeerRemovalInputs {
 export type RemovalObjection =
   /** No other peer is reachable, so this host is probably the one that is disconnected. */
   | { readonly kind: 'alone' }
-  /** The peer was reachable too recently. */
+  /** The peer has not been unreachable for long enough to be removed. */
   | { readonly kind: 'recent'; readonly absentMs: number }
   /**
    * This host cannot reach a majority of range owners, so the peer may be alive on the other side

@@ -11,7 +11,7 @@ import { RangeSet } from '../space/range-set.js';
 import type { NamedAddress } from './codec.js';
 import type { HandshakePeer, LocalRangeState, PeerRangeClaims } from './range-claims.js';
 
-/** How long to wait for peers to answer an address query. */
+/** How long to wait for peers to report whether they are using an address. */
 const INQUIRY_MS = 2_000;
 
 export interface SharedAddressesDeps {
@@ -32,7 +32,7 @@ export interface SharedAddress {
 
 export class SharedAddresses {
   readonly #localPeer: PeerName;
-  readonly #partners: PeerRangeClaims;
+  readonly #claims: PeerRangeClaims;
   readonly #deps: SharedAddressesDeps;
   /**
    * Asks all v3 peers which addresses they use. Returns the sequence number of the message sent to
@@ -48,22 +48,22 @@ export class SharedAddresses {
 
   constructor(
     localPeer: PeerName,
-    partners: PeerRangeClaims,
+    claims: PeerRangeClaims,
     deps: SharedAddressesDeps,
     askAll: (nowMs: number) => ReadonlyMap<PeerName, bigint>,
   ) {
     this.#localPeer = localPeer;
-    this.#partners = partners;
+    this.#claims = claims;
     this.#deps = deps;
     this.#askAll = askAll;
   }
 
   /**
-   * Ranges that must not be allocated from, because another peer uses them or has them as its
-   * smaller allocation range.
+   * Ranges that this peer must not allocate from. They include addresses in use on other peers, and
+   * any smaller, overlapping allocation range that another peer is configured with.
    */
   get blocked(): readonly AddressRange[] {
-    const { revision } = this.#partners;
+    const { revision } = this.#claims;
     if (this.#blocked?.revision !== revision) {
       this.#blocked = { revision, ranges: this.#computeBlocked() };
     }
@@ -73,11 +73,11 @@ export class SharedAddresses {
   #computeBlocked(): readonly AddressRange[] {
     const { universe } = this.#deps.word();
     const blocked: AddressRange[] = [];
-    for (const partner of this.#partners.all.values()) {
-      for (const range of partner.uses.within(universe)) blocked.push(range);
-      const theirs = partner.universe;
-      // When two allocation ranges overlap, leave the smaller one to the peers that are configured
-      // with it.
+    for (const peerState of this.#claims.all.values()) {
+      for (const range of peerState.uses.within(universe)) blocked.push(range);
+      const theirs = peerState.universe;
+      // If two allocation ranges overlap, only the peers that are configured with the smaller range
+      // may allocate from it.
       if (theirs === null || !rangesOverlap(theirs, universe)) continue;
       if (rangeSize(theirs) < rangeSize(universe)) blocked.push(theirs);
     }
@@ -85,22 +85,22 @@ export class SharedAddresses {
   }
 
   /**
-   * Yields the addresses that peers with the same ring use outside their own ranges. These are
-   * candidates for transfer.
+   * Yields, for each peer with the same ring, the addresses that it uses but does not own. If this
+   * peer owns those addresses, it can transfer them.
    */
   *strays(): Iterable<{ readonly peer: PeerName; readonly ranges: readonly AddressRange[] }> {
     const { ring } = this.#deps.word();
-    for (const [peer, partner] of this.#partners.all) {
-      const { ranges } = partner.uses;
-      if (partner.ring === ring && ranges.length > 0) yield { peer, ranges };
+    for (const [peer, peerState] of this.#claims.all) {
+      const { ranges } = peerState.uses;
+      if (peerState.ring === ring && ranges.length > 0) yield { peer, ranges };
     }
   }
 
   /** Returns the addresses that are in use both on this host and on another peer. */
   list(): SharedAddress[] {
-    return [...this.#partners.all].flatMap(([peer, partner]) => {
-      const names = new Map(partner.shared.map(({ address, ident }) => [address, ident]));
-      const found = this.with(peer, partner, []);
+    return [...this.#claims.all].flatMap(([peer, peerState]) => {
+      const names = new Map(peerState.shared.map(({ address, ident }) => [address, ident]));
+      const found = this.with(peer, peerState, []);
       return found.map(({ address }) => ({ address, peer, ident: names.get(address) ?? '' }));
     });
   }
@@ -109,10 +109,10 @@ export class SharedAddresses {
    * Returns the addresses in use on this host that the peer also uses or wants.
    * @param wanted The addresses that the peer is about to use.
    */
-  with(peer: PeerName, partner: HandshakePeer, wanted = partner.wanted): NamedAddress[] {
+  with(peer: PeerName, peerState: HandshakePeer, wanted = peerState.wanted): NamedAddress[] {
     const { holderOf, used } = this.#deps;
     const found = new Map<Ipv4, string>();
-    const { uses } = partner;
+    const { uses } = peerState;
     const note = (address: Ipv4): void => {
       const ident = holderOf(address);
       if (ident !== undefined) found.set(address, ident);
@@ -127,11 +127,12 @@ export class SharedAddresses {
     for (const { start } of wanted) {
       const address = start as Ipv4;
       // If both peers want the address, the peer with the lower name wins.
-      const isOurs = this.#inquiries.has(address) && !uses.has(address) && this.#localPeer < peer;
-      if (isOurs) found.set(address, '');
+      const localPeerWins =
+        this.#inquiries.has(address) && !uses.has(address) && this.#localPeer < peer;
+      if (localPeerWins) found.set(address, '');
       note(address);
     }
-    for (const { address } of partner.shared) note(address);
+    for (const { address } of peerState.shared) note(address);
     return [...found].map(([address, ident]) => ({ address, ident }));
   }
 
@@ -141,8 +142,9 @@ export class SharedAddresses {
   }
 
   /**
-   * Asks all peers whether they use an address outside the allocation range. Returns its user, null
-   * if it is unused, or undefined while replies are outstanding.
+   * Asks all peers whether they use an address outside the allocation range. Returns the peer and
+   * workload that use the address, null if it is unused, or undefined while replies are
+   * outstanding.
    */
   inquire(address: Ipv4, nowMs: number): SharedAddress | null | undefined {
     let inquiry = this.#inquiries.get(address);
@@ -155,15 +157,15 @@ export class SharedAddresses {
     const isLate = nowMs - inquiry.atMs >= INQUIRY_MS;
     let isComplete = true;
     for (const [peer, number] of inquiry.asked) {
-      const partner = this.#partners.get(peer);
-      if (partner === undefined) continue;
+      const peerState = this.#claims.get(peer);
+      if (peerState === undefined) continue;
       // The peer has not answered this query yet, and its earlier report may be stale.
-      if (partner.answered < number && !isLate) {
+      if (peerState.answered < number && !isLate) {
         isComplete = false;
         continue;
       }
-      const shared = partner.shared.find((one) => one.address === address);
-      if (shared !== undefined || partner.uses.has(address)) {
+      const shared = peerState.shared.find((one) => one.address === address);
+      if (shared !== undefined || peerState.uses.has(address)) {
         return { address, peer, ident: shared?.ident ?? '' };
       }
     }

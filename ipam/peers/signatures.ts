@@ -3,8 +3,8 @@
  * signed once per version, and a handshake is signed for each recipient. Only the signature is
  * transmitted. The receiver reconstructs the signed bytes from the message:
  *
- *    range claim   author 6 ‖ uid u64 ‖ version u64 ‖ ring u64 ‖ per range: first u32 ‖ last u32
- *    handshake     author 6 ‖ receiver 6 ‖ the message bytes after the signature
+ *    range claim   signer 6 ‖ uid u64 ‖ version u64 ‖ ring u64 ‖ per range: first u32 ‖ last u32
+ *    handshake     signer 6 ‖ receiver 6 ‖ the message bytes after the signature
  */
 import { ByteWriter } from '../../core/bytes.js';
 import { isSignedBy } from '../../core/crypto/host-key.js';
@@ -29,7 +29,7 @@ export class IpamSignatures {
   readonly #localPeer: PeerName;
   readonly #deps: SignaturesDeps;
   readonly #checks = new TokenBucket(CHECKS, 0);
-  #last: { readonly word: RangeClaim; readonly signed: SignedRangeClaim } | null = null;
+  #last: { readonly claim: RangeClaim; readonly signed: SignedRangeClaim } | null = null;
 
   constructor(localPeer: PeerName, deps: SignaturesDeps) {
     this.#localPeer = localPeer;
@@ -45,31 +45,31 @@ export class IpamSignatures {
   }
 
   /** Signs a range claim. The most recent signature is cached. */
-  signClaim(word: RangeClaim): SignedRangeClaim {
-    if (this.#last?.word !== word) {
-      const signature = this.#sign(claimStatement(this.#localPeer, word));
-      this.#last = { word, signed: { ...word, signature } };
+  signClaim(claim: RangeClaim): SignedRangeClaim {
+    if (this.#last?.claim !== claim) {
+      const signature = this.#sign(claimStatement(this.#localPeer, claim));
+      this.#last = { claim, signed: { ...claim, signature } };
     }
     return this.#last.signed;
   }
 
-  verifyClaim(author: PeerName, word: SignedRangeClaim, nowMs: number): boolean {
-    return this.#isSigned(author, claimStatement(author, word), word.signature, nowMs);
+  verifyClaim(signer: PeerName, claim: SignedRangeClaim, nowMs: number): boolean {
+    return this.#isSigned(signer, claimStatement(signer, claim), claim.signature, nowMs);
   }
 
-  /** Writes the signature into the encoded message. */
+  /** Signs an encoded handshake for the peer `to`, and writes the signature into `payload`. */
   signHandshake(to: PeerName, payload: Uint8Array): void {
     const statement = handshakeStatement(this.#localPeer, to, payload);
     payload.set(this.#sign(statement), HANDSHAKE_SIGNATURE_OFFSETS.start);
   }
 
-  verifyHandshake(author: PeerName, payload: Uint8Array, nowMs: number): boolean {
+  verifyHandshake(signer: PeerName, payload: Uint8Array, nowMs: number): boolean {
     const signature = payload.subarray(
       HANDSHAKE_SIGNATURE_OFFSETS.start,
       HANDSHAKE_SIGNATURE_OFFSETS.end,
     );
-    const statement = handshakeStatement(author, this.#localPeer, payload);
-    return this.#isSigned(author, statement, signature, nowMs);
+    const statement = handshakeStatement(signer, this.#localPeer, payload);
+    return this.#isSigned(signer, statement, signature, nowMs);
   }
 
   #sign(statement: SignedContent): Uint8Array {
@@ -77,31 +77,31 @@ export class IpamSignatures {
   }
 
   /**
-   * Verifies a signature. Also returns false if the rate limit is exceeded or the author's key is
-   * not known yet.
+   * Returns whether the signature is valid. Returns false without verifying it if the rate limit is
+   * exceeded or the signer's key is not known yet.
    */
   #isSigned(
-    author: PeerName,
+    signer: PeerName,
     statement: SignedContent,
     signature: Uint8Array,
     nowMs: number,
   ): boolean {
     const { keys, isSigned = isSignedBy } = this.#deps;
     if (!keys) return true;
-    const key = keys.keyOf(author);
+    const key = keys.keyOf(signer);
     if (key === null || !this.#checks.tryTake(nowMs)) return false;
     return isSigned(key, signature, ...statement);
   }
 }
 
-function claimStatement(author: PeerName, { uid, version, ring, owns }: RangeClaim): SignedContent {
-  const content = new ByteWriter().u48be(author).u64be(uid).u64be(version).u64be(ring);
+function claimStatement(signer: PeerName, { uid, version, ring, owns }: RangeClaim): SignedContent {
+  const content = new ByteWriter().u48be(signer).u64be(uid).u64be(version).u64be(ring);
   for (const { start, end } of owns) content.u32be(start).u32be(end - 1);
   return ['weave-net 3 ranges', content.finish()];
 }
 
-function handshakeStatement(author: PeerName, to: PeerName, payload: Uint8Array): SignedContent {
-  const content = new ByteWriter(payload.length).u48be(author).u48be(to);
+function handshakeStatement(signer: PeerName, to: PeerName, payload: Uint8Array): SignedContent {
+  const content = new ByteWriter(payload.length).u48be(signer).u48be(to);
   return [
     'weave-net 3 allocators',
     content.bytes(payload.subarray(HANDSHAKE_SIGNATURE_OFFSETS.end)).finish(),

@@ -9,7 +9,7 @@ import type { RangeConflictStatus } from '../interfaces.js';
 import type { RingConflict } from '../ring/ring-merge.js';
 import type { AddressRange } from '../space/range.js';
 
-/** A conflict expires if it has not been seen again for this long. */
+/** A range conflict expires if no received ring has shown it for this long. */
 const FORGET_AFTER_MS = 5 * 60_000;
 const MAX_CONFLICTS = 1024;
 const MAX_REFUSALS = 64;
@@ -83,7 +83,10 @@ export class UnresolvedRingConflicts {
     return known?.code !== code;
   }
 
-  /** Clears a peer's conflicts from before `nowMs`, after its ring has been merged successfully. */
+  /**
+   * Clears the conflicts with a peer that were last seen before `nowMs`. Call this after the peer's
+   * ring has been merged successfully.
+   */
   settle(peer: PeerName, nowMs: number): void {
     this.#refusals.delete(peer);
     for (const [key, { theirs, lastMs }] of this.#conflicts) {

@@ -34,8 +34,8 @@ export interface DeparturesDeps {
   /** Called after this peer has taken over another peer's ranges. */
   readonly onTaken: () => void;
   /**
-   * Called after the local ranges have been transferred. The successor must be told which addresses
-   * are still in use.
+   * Called after this peer has transferred its ranges to a successor. The callback must tell the
+   * successor which addresses are still in use.
    */
   readonly onLeft: () => void;
 }
@@ -85,8 +85,8 @@ export class PeerDepartures {
   }
 
   /**
-   * Returns false while this peer is running, or has agreed to, a takeover of the given peer's
-   * ranges.
+   * Returns whether this peer may confirm the given peer's ranges. It may not while it is taking
+   * over those ranges, or has agreed to their takeover by another peer.
    */
   mayConfirm(peer: PeerName): boolean {
     return this.#takeOver.maySettle(peer);

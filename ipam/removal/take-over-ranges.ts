@@ -16,12 +16,12 @@ import type { IpamPeerTable } from '../peers/peers.js';
 import { type AddressRange, rangesOverlap } from '../space/range.js';
 
 /**
- * How long a candidate waits for votes. It is shorter than PROMISE_MS, so that votes cannot expire
- * during an attempt.
+ * How long the peer that starts a takeover waits for votes. This is shorter than PROMISE_MS, so
+ * that votes cannot expire during an attempt.
  */
 const ANSWER_MS = 10_000;
 const PROMISE_MS = 30_000;
-/** Time after which the outcome of a takeover is assumed to have reached all peers. */
+/** How long the outcome of a takeover is assumed to take to reach all peers. */
 const SPREAD_MS = 60_000;
 const RETRY_MS = 60_000;
 /** Time allowed for a member to reconnect after its router restarts. */
@@ -63,11 +63,14 @@ export class RangeTakeover {
   readonly #deps: TakeOverDeps;
   /** Takeovers in progress, keyed by target. BOUNDED by the number of range owners. */
   readonly #attempts = new Map<PeerName, Attempt>();
-  /** Votes given to other candidates, keyed by target. BOUNDED by MAX_PROMISES. */
+  /**
+   * The takeovers by other peers that this peer has agreed to, keyed by the peer being removed.
+   * BOUNDED by MAX_PROMISES.
+   */
   readonly #promises = new Map<PeerName, Promised>();
   /**
-   * Earliest time of the next automatic attempt, keyed by target. BOUNDED by the number of range
-   * owners.
+   * The earliest time of the next automatic takeover attempt, keyed by the peer being removed.
+   * BOUNDED by the number of range owners.
    */
   readonly #retryAtMs = new Map<PeerName, number>();
 
@@ -129,8 +132,8 @@ export class RangeTakeover {
   }
 
   /**
-   * Returns whether the peer's ranges may be confirmed, which is not the case while a takeover of
-   * them is pending.
+   * Returns whether this peer may confirm the given peer's ranges. It may not while a takeover of
+   * those ranges is pending.
    */
   maySettle(peer: PeerName): boolean {
     if (this.#attempts.has(peer)) return false;

@@ -12,8 +12,8 @@
  */
 
 /**
- * Weights that are summed to give a host's willingness to give up its ring. The score is 0 if other
- * peers own ranges in the ring.
+ * Weights that are summed to score how readily a host would replace its ring with another peer's
+ * ring. The score is 0 if other peers own ranges in the host's ring.
  */
 export const RING_YIELD_WEIGHTS = { wasToldToConnect: 1, hasNoWorkloads: 2 } as const;
 

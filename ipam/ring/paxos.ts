@@ -26,7 +26,7 @@ export interface ProposalId {
 export interface AcceptedValue {
   /** Peers to divide the range among, in any order. */
   readonly value: readonly PeerName[];
-  /** The proposal that the value was first chosen for. */
+  /** The proposal in which this value was first proposed. */
   readonly origin: ProposalId;
 }
 
@@ -67,21 +67,24 @@ const keyOf = (node: PaxosNodeId): string => `${node.name} ${node.uid}`;
 
 export class PaxosNode {
   readonly #self: PaxosNodeId;
-  /** The quorum size. It is 0 while this node only votes and has not proposed. */
+  /** The quorum size, or 0 if this node has not made a proposal. */
   #quorum = 0;
-  /** Each node's claims, keyed by name and UID. BOUNDED by MAX_VOTERS. */
+  /**
+   * The latest promise and accepted proposal of each node, keyed by name and UID. BOUNDED by
+   * MAX_VOTERS.
+   */
   readonly #nodes = new Map<string, PaxosNodeEntry>();
 
   constructor(self: PaxosNodeId) {
     this.#self = self;
   }
 
-  /** The claims of all known nodes. */
+  /** The latest promises and accepted proposals of all known nodes. */
   get knowledge(): readonly PaxosNodeEntry[] {
     return [...this.#nodes.values()];
   }
 
-  /** This node's claims, or null if it has made none. */
+  /** This node's latest promise and accepted proposal, or null if it has neither. */
   get ownEntry(): PaxosNodeEntry | null {
     return this.#nodes.get(keyOf(this.#self)) ?? null;
   }
@@ -157,7 +160,8 @@ export class PaxosNode {
   #learn({ node, claims }: PaxosNodeEntry, restoring = false): boolean {
     const key = keyOf(node);
     const known = this.#nodes.get(key)?.claims;
-    // Reject rounds near the 64-bit limit, which no later proposal could exceed.
+    // Reject round numbers near the 64-bit limit, because they would leave no higher numbers for
+    // later proposals.
     if (claims.promise.round >= MAX_ROUND || claims.accepted.round >= MAX_ROUND) return false;
     if (known === undefined) {
       // Ignore claims attributed to this node that it has no record of making.
@@ -175,7 +179,10 @@ export class PaxosNode {
     return true;
   }
 
-  /** Updates the local claims from the claims of other nodes. Returns whether they changed. */
+  /**
+   * Updates this node's promise and accepted proposal based on those of the other nodes. Returns
+   * whether either changed.
+   */
   #reconsider(): boolean {
     const before = this.#own();
     let claims = before;

@@ -1,9 +1,9 @@
 /**
- * Merges a received ring into the local ring by taking the union of the tokens and the newer entry
- * for each. This is sufficient in a healthy network, where only an entry's owner changes it. After
- * a takeover, a restore from backup or a partition, two peers may claim the same addresses. A
- * `RingMergePolicy` resolves such conflicts, and they never close a connection. Source:
- * docs/reference/ipam.md 4.
+ * Merges a received ring into the local ring. The result has the tokens of both rings, with the
+ * newer entry for each token. This is sufficient in a healthy network, where only an entry's owner
+ * changes it. After a takeover, a restore from backup or a partition, two peers may claim the same
+ * addresses. A `RingMergePolicy` resolves such conflicts without closing any connection.
+ * Source: docs/reference/ipam.md 4.
  */
 import { ProtocolError } from '../../core/errors.js';
 import { formatIpv4 } from '../../core/ipv4.js';
@@ -15,8 +15,9 @@ import { checkRing, incrementVersion, ringDistance } from './ring.js';
 /** A received entry that assigns a locally owned, in-use range to another peer. */
 export interface RingConflict extends AddressRange {
   /**
-   * `inside` is a new token within a local range. `same-version` and `newer` assign an existing
-   * local token to another owner.
+   * The kind of conflict. `inside` means that the received entry adds a token within a local range.
+   * `same-version` and `newer` mean that it assigns an existing local token to another peer, with
+   * the same or a higher version.
    */
   readonly kind: 'inside' | 'same-version' | 'newer';
   /** The local entry that covers the token. */
@@ -27,8 +28,8 @@ export interface RingConflict extends AddressRange {
 }
 
 /**
- * How to resolve a conflict: `take` the received entry, `keep` the local entry, or `counter` with a
- * local entry of a higher version.
+ * How to resolve a ring conflict. `take` accepts the received entry, `keep` keeps the local entry,
+ * and `counter` keeps local ownership and raises the version above that of the received entry.
  */
 export type RingConflictResolution = 'take' | 'keep' | 'counter';
 
@@ -179,8 +180,8 @@ class Merge {
       return;
     }
     if (sameOwner && ours.peer === this.#localPeer) {
-      // The peer has a newer version of our own entry, so this host was restored from an older
-      // state.
+      // The peer has a newer version of a locally owned entry, so this host must have been restored
+      // from an older state.
       this.#raised = true;
       this.#keep({ ...ours, version: incrementVersion(theirs.version) });
       return;
@@ -234,8 +235,8 @@ class Merge {
   }
 
   /**
-   * Returns the merged entries with each free count capped to its range's size, which a new token
-   * may have reduced.
+   * Returns the merged entries, with each free count capped at the size of the entry's range. A
+   * newly inserted token may have made the range smaller.
    */
   #capped(): RingEntry[] {
     const [first] = this.#result;

@@ -15,11 +15,14 @@ import { type AddressRange, mergeAdjacent, rangeSize, rangesOverlap } from '../s
 
 export const MAX_VERSION = 2 ** 32 - 1;
 /**
- * Version increment for a takeover. It is large enough that the previous owner's own updates cannot
- * overtake it.
+ * The amount by which a takeover increments the version of a ring entry. It is large enough to
+ * supersede any updates that the previous owner makes in the meantime.
  */
 export const TAKE_OVER_INCREMENT = 2 ** 20;
-/** Version increment when a peer hands over its own ranges. Weave Net 2 uses the same value. */
+/**
+ * The amount by which a departing peer increments the versions of its ring entries when it
+ * transfers them. Weave Net 2 uses the same value.
+ */
 export const HAND_OVER_INCREMENT = 100;
 
 /** A range and its owner. A range that wraps around the ring is represented as two. */
@@ -164,7 +167,10 @@ export class Ring {
     this.#id = ringId(this.state);
   }
 
-  /** Performs the initial split. The result depends only on the set of peer names. */
+  /**
+   * Divides the allocation range among the initial peers. The result depends only on the set of
+   * peer names.
+   */
   divide(peers: readonly PeerName[]): void {
     const seeds = [...new Set(peers)].sort((a, b) => a - b);
     assert(seeds.length > 0, 'cannot divide the allocation range among zero peers');
@@ -203,7 +209,8 @@ export class Ring {
     } else {
       const kept = ringDistance(this.range, before.token, start);
       this.#entries[at] = { ...before, version: incrementVersion(before.version), free: kept };
-      // A start before the first token is in the wrapped part of the last range.
+      // If `start` is below the first token, it is in the part of the last range that wraps around,
+      // so the new entry goes first.
       next = start < before.token ? 0 : at + 1;
       this.#entries.splice(next, 0, { token: start as Ipv4, peer, version: 0, free });
       next++;
@@ -297,8 +304,8 @@ export class Ring {
   }
 
   /**
-   * Returns each remote owner's last reported free count, summed over its entries that overlap the
-   * range.
+   * Returns the number of free addresses that each remote peer last reported. Only ring entries
+   * that overlap `range` are counted.
    */
   freeByPeer(range: AddressRange): Map<PeerName, number> {
     const sums = new Map<PeerName, number>();

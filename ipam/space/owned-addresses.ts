@@ -8,31 +8,32 @@ import { ANONYMOUS_IDENT, type IpamSnapshot, type OwnedAddresses } from '../inte
 import { type AddressRange, mergeAdjacent, rangeContains } from './range.js';
 import { inRanges } from './space.js';
 
-type StoredHolding = IpamSnapshot['owned'][number];
+type StoredEntry = IpamSnapshot['owned'][number];
 
-interface Holding {
+interface Allocation {
   watched: boolean;
   cidrs: Cidr[];
   /** Cached snapshot form of this entry, or null if the entry has changed since it was built. */
-  stored: StoredHolding | null;
+  stored: StoredEntry | null;
 }
 
 export class AllocationTable {
   /** Allocations by identifier. BOUNDED by the number of addresses requested on this host. */
-  readonly #holdings = new Map<string, Holding>();
+  readonly #allocations = new Map<string, Allocation>();
   /** Reverse index from address to identifier. */
-  readonly #holders = new Map<Ipv4, string>();
-  /** Allocated addresses that are in another peer's range. BOUNDED by #holders. */
+  readonly #ownerByAddress = new Map<Ipv4, string>();
+  /** Allocated addresses that are in another peer's range. BOUNDED by #ownerByAddress. */
   readonly #stranded = new Map<Ipv4, { duplicate: boolean; askedAtMs: number }>();
-  /** Allocated addresses outside the allocation range. BOUNDED by #holders. */
+  /** Allocated addresses outside the allocation range. BOUNDED by #ownerByAddress. */
   readonly #outside = new Set<Ipv4>();
-  /** Anycast addresses, which are not reported to peers. BOUNDED by #holders. */
+  /** Anycast addresses, which are not reported to peers. BOUNDED by #ownerByAddress. */
   readonly #anycast = new Set<Ipv4>();
   /** Cached union of #stranded and #outside, or null if either has changed. */
   #strays: readonly AddressRange[] | null = null;
   readonly #universe: AddressRange;
   /**
-   * Identifiers whose allocations have changed since the last `takeChanged`. BOUNDED by #holdings.
+   * Identifiers whose allocations have changed since the last call to `takeChanged`. BOUNDED by
+   * #allocations.
    */
   readonly #changed = new Set<string>();
 
@@ -42,7 +43,7 @@ export class AllocationTable {
   }
 
   get addressCount(): number {
-    return this.#holders.size;
+    return this.#ownerByAddress.size;
   }
 
   get stranded(): ReadonlyMap<Ipv4, { readonly duplicate: boolean; readonly askedAtMs: number }> {
@@ -52,14 +53,14 @@ export class AllocationTable {
   /** Records an allocation. If `ident` is `_`, the address itself is used as the identifier. */
   add(ident: string, cidr: Cidr, watched: boolean, anycast = false): void {
     const key = ident === ANONYMOUS_IDENT ? formatIpv4(cidr.address) : ident;
-    const holding = this.#holdings.get(key) ?? { watched: false, cidrs: [], stored: null };
-    // Never clear the flag, or the identifier's earlier addresses would not be released when the
-    // workload exits.
-    holding.watched ||= watched;
-    holding.cidrs.push(cidr);
-    this.#holdings.set(key, holding);
-    this.#noteChange(key, holding);
-    this.#holders.set(cidr.address, key);
+    const allocation = this.#allocations.get(key) ?? { watched: false, cidrs: [], stored: null };
+    // Never reset `watched` to false. Otherwise the addresses allocated earlier would not be
+    // released when the workload exits.
+    allocation.watched ||= watched;
+    allocation.cidrs.push(cidr);
+    this.#allocations.set(key, allocation);
+    this.#noteChange(key, allocation);
+    this.#ownerByAddress.set(cidr.address, key);
     if (anycast) {
       this.#anycast.add(cidr.address);
       return;
@@ -74,24 +75,24 @@ export class AllocationTable {
   }
 
   holderOf(address: Ipv4): string | undefined {
-    return this.#holders.get(address);
+    return this.#ownerByAddress.get(address);
   }
 
   cidrsOf(ident: string): readonly Cidr[] {
-    return this.#holdings.get(ident)?.cidrs ?? [];
+    return this.#allocations.get(ident)?.cidrs ?? [];
   }
 
   isWatched(ident: string): boolean {
-    return this.#holdings.get(ident)?.watched ?? false;
+    return this.#allocations.get(ident)?.watched ?? false;
   }
 
   /** Marks an identifier as watched, so that its addresses are released when the workload exits. */
   watch(ident: string): void {
-    const holding = this.#holdings.get(ident);
-    if (holding === undefined) return;
-    if (holding.watched) return;
-    holding.watched = true;
-    this.#noteChange(ident, holding);
+    const allocation = this.#allocations.get(ident);
+    if (allocation === undefined) return;
+    if (allocation.watched) return;
+    allocation.watched = true;
+    this.#noteChange(ident, allocation);
   }
 
   /** Returns the identifier's first address within the range. */
@@ -100,31 +101,31 @@ export class AllocationTable {
   }
 
   cidrOf(address: Ipv4): Cidr | undefined {
-    const ident = this.#holders.get(address);
+    const ident = this.#ownerByAddress.get(address);
     if (ident === undefined) return undefined;
     return this.cidrsOf(ident).find((cidr) => cidr.address === address);
   }
 
   /** Removes an allocation. Returns false if the identifier did not have the address. */
   remove(ident: string, address: Ipv4): boolean {
-    const holding = this.#holdings.get(ident);
-    const index = holding?.cidrs.findIndex((cidr) => cidr.address === address) ?? -1;
-    if (holding === undefined || index < 0) return false;
-    holding.cidrs.splice(index, 1);
-    this.#noteChange(ident, holding);
-    if (holding.cidrs.length === 0) this.#holdings.delete(ident);
-    this.#holders.delete(address);
+    const allocation = this.#allocations.get(ident);
+    const index = allocation?.cidrs.findIndex((cidr) => cidr.address === address) ?? -1;
+    if (allocation === undefined || index < 0) return false;
+    allocation.cidrs.splice(index, 1);
+    this.#noteChange(ident, allocation);
+    if (allocation.cidrs.length === 0) this.#allocations.delete(ident);
+    this.#ownerByAddress.delete(address);
     this.#anycast.delete(address);
     if (this.#stranded.delete(address) || this.#outside.delete(address)) this.#strays = null;
     return true;
   }
 
   idents(): IterableIterator<string> {
-    return this.#holdings.keys();
+    return this.#allocations.keys();
   }
 
   list(): OwnedAddresses[] {
-    return [...this.#holdings].map(([ident, { watched, cidrs }]) => ({
+    return [...this.#allocations].map(([ident, { watched, cidrs }]) => ({
       ident,
       watched,
       cidrs: [...cidrs],
@@ -146,7 +147,7 @@ export class AllocationTable {
   /** Returns the allocated addresses that are within any of the ranges. */
   heldWithin(ranges: readonly AddressRange[]): Ipv4[] {
     if (ranges.length === 0) return [];
-    return [...this.#holders.keys()].filter((address) => inRanges(ranges, address));
+    return [...this.#ownerByAddress.keys()].filter((address) => inRanges(ranges, address));
   }
 
   strand(address: Ipv4): void {
@@ -156,14 +157,20 @@ export class AllocationTable {
     this.#touch(address);
   }
 
-  /** Clears an address's stranded state after its range has become locally owned. */
+  /**
+   * Stops treating an address as being in another peer's range. Call this once this peer owns the
+   * address.
+   */
   unstrand(address: Ipv4): void {
     this.#stranded.delete(address);
     this.#strays = null;
     this.#touch(address);
   }
 
-  /** Marks a stranded address as a duplicate after the range's owner has refused to transfer it. */
+  /**
+   * Marks an address in another peer's range as a duplicate. Call this when that peer refuses to
+   * transfer the address.
+   */
   markDuplicate(address: Ipv4): void {
     const stranded = this.#stranded.get(address);
     if (stranded !== undefined) stranded.duplicate = true;
@@ -175,10 +182,10 @@ export class AllocationTable {
   }
 
   snapshot(): IpamSnapshot['owned'] {
-    const owned: StoredHolding[] = [];
-    for (const [ident, holding] of this.#holdings) {
-      holding.stored ??= this.#store(ident, holding);
-      owned.push(holding.stored);
+    const owned: StoredEntry[] = [];
+    for (const [ident, allocation] of this.#allocations) {
+      allocation.stored ??= this.#store(ident, allocation);
+      owned.push(allocation.stored);
     }
     return owned;
   }
@@ -187,12 +194,12 @@ export class AllocationTable {
    * Returns the allocations that changed since the last call. A null value means that the
    * identifier has no addresses left.
    */
-  takeChanged(): Map<string, StoredHolding | null> {
-    const changed = new Map<string, StoredHolding | null>();
+  takeChanged(): Map<string, StoredEntry | null> {
+    const changed = new Map<string, StoredEntry | null>();
     for (const ident of this.#changed) {
-      const holding = this.#holdings.get(ident);
-      if (holding !== undefined) holding.stored ??= this.#store(ident, holding);
-      changed.set(ident, holding?.stored ?? null);
+      const allocation = this.#allocations.get(ident);
+      if (allocation !== undefined) allocation.stored ??= this.#store(ident, allocation);
+      changed.set(ident, allocation?.stored ?? null);
     }
     this.#changed.clear();
     return changed;
@@ -201,27 +208,27 @@ export class AllocationTable {
   restore(owned: IpamSnapshot['owned']): void {
     for (const { ident, watched, cidrs, anycast = [] } of owned) {
       for (const [address, prefixLength] of cidrs) {
-        if (this.#holders.has(address as Ipv4)) continue;
+        if (this.#ownerByAddress.has(address as Ipv4)) continue;
         const cidr = { address: address as Ipv4, prefixLength };
         this.add(ident, cidr, watched, anycast.includes(address));
       }
     }
-    // The restored entries already match the stored state.
+    // The restored entries are already on disk, so don't report them as changed.
     this.#changed.clear();
   }
 
   #touch(address: Ipv4): void {
-    const ident = this.#holders.get(address) ?? '';
-    const holding = this.#holdings.get(ident);
-    if (holding !== undefined) this.#noteChange(ident, holding);
+    const ident = this.#ownerByAddress.get(address) ?? '';
+    const allocation = this.#allocations.get(ident);
+    if (allocation !== undefined) this.#noteChange(ident, allocation);
   }
 
-  #noteChange(ident: string, holding: Holding): void {
-    holding.stored = null;
+  #noteChange(ident: string, allocation: Allocation): void {
+    allocation.stored = null;
     this.#changed.add(ident);
   }
 
-  #store(ident: string, { watched, cidrs }: Holding): StoredHolding {
+  #store(ident: string, { watched, cidrs }: Allocation): StoredEntry {
     const anycast = cidrs.map(({ address }) => address).filter((a) => this.#anycast.has(a));
     return {
       ...(anycast.length > 0 ? { anycast } : {}),

@@ -22,8 +22,8 @@ export class LocalAddressSpace {
   readonly #resting = new Set<number>();
 
   /**
-   * Creates an empty space. The last `maxResting` freed addresses are only reused when no other
-   * address is free.
+   * Creates an empty address space. The `maxResting` most recently freed addresses are only reused
+   * when no other address is free.
    */
   constructor(maxResting: number) {
     this.#maxResting = maxResting;
@@ -117,8 +117,9 @@ export class LocalAddressSpace {
   }
 
   /**
-   * Allocates the lowest free address in the range that was not freed recently, or else the least
-   * recently freed address. Returns null if none is free.
+   * Allocates the lowest free address in the range, skipping recently freed addresses. If all free
+   * addresses were freed recently, allocates the one that has been free the longest. Returns null
+   * if no address is free.
    */
   allocate(range: AddressRange): Ipv4 | null {
     const address = this.#lowestRested(range) ?? this.#firstFreed(range);
@@ -164,9 +165,9 @@ export class LocalAddressSpace {
   }
 
   /**
-   * Removes and returns a free block within the range to donate to another peer, or null if there
-   * is none. It picks the largest aligned block (the last one, on a tie), and halves it if it is
-   * more than half of the range's free space.
+   * Removes and returns a free block within the range, for donation to another peer. Returns null
+   * if there is none. The largest aligned block is chosen, and the highest block wins a tie. The
+   * block is halved if it contains more than half of the range's free addresses.
    * @param useful A range that the block must overlap.
    */
   donate(range: AddressRange, useful: AddressRange = range): AddressRange | null {
@@ -178,8 +179,8 @@ export class LocalAddressSpace {
       if (best === null || rangeSize(block) >= rangeSize(best)) best = block;
     }
     if (best === null) return null;
-    // Round up. Otherwise a single allocated address would shrink the donation from a half to a
-    // quarter.
+    // Round up. Otherwise, a range with just one allocated address would donate only a quarter of
+    // its addresses instead of half.
     const half = Math.ceil(this.#free.countWithin(range) / 2);
     if (rangeSize(best) > half) {
       best = { start: best.start + Math.floor(rangeSize(best) / 2), end: best.end };

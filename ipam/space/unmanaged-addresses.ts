@@ -20,7 +20,9 @@ export interface UnmanagedAddress {
 }
 
 export class UnmanagedAddresses {
-  /** BOUNDED by MAX_UNMANAGED_ADDRESSES. */
+  /**
+   * The MAC address and expiry time for each unmanaged address. BOUNDED by MAX_UNMANAGED_ADDRESSES.
+   */
   readonly #entries = new Map<Ipv4, { readonly mac: Mac; readonly untilMs: number }>();
   #ranges: readonly AddressRange[] = [];
 

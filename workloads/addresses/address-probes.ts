@@ -18,18 +18,21 @@ import { ArpProbeSocket, type ArpReply } from '../../sys/ethernet/arp-probe.js';
  */
 const WAIT_MS = 20;
 /**
- * The probe timeout for a user-specified address. It is longer because the probe may be the only
- * check.
+ * The ARP probe timeout for a user-specified address. It is longer than the default, because the
+ * probe may be the only check for a conflict.
  */
 const FIXED_WAIT_MS = 100;
 const POLL_MS = 2;
 /**
- * How long to keep probing an address that is in use. An exited container's namespace may keep
- * replying briefly.
+ * How long to keep retrying the ARP probe for an address that appears to be in use. The network
+ * namespace of an exited container may keep replying briefly.
  */
 const RETRY_PERIOD_MS = 3_000;
 const PAUSE_MS = 200;
-/** How long a probe result is cached, which covers a burst of container starts. */
+/**
+ * How long the result of an ARP probe is cached. This is long enough for a burst of container
+ * starts.
+ */
 const VALID_MS = 2_000;
 const PING_WAIT_MS = 1_000;
 const PING_SPIN_MS = 3;
@@ -78,8 +81,8 @@ export class AddressProbes {
   /** The number of cached results used since the last probe was sent. */
   #used = 0;
   /**
-   * Called for a reply that arrives after the timeout, when the address may already have been
-   * allocated.
+   * Called when an ARP reply arrives after the probe has timed out. The address may already have
+   * been allocated by then.
    */
   onLateReply: (reply: ArpReply) => void = () => {};
 
@@ -181,8 +184,8 @@ export class AddressProbes {
         this.#awaited.delete(address);
         return { mac, milliseconds: clock.nowMs() - startMs };
       }
-      // Spin at first, because most replies arrive within a millisecond and a timer would inflate
-      // the RTT.
+      // Busy-poll at first. Most replies arrive within a millisecond, so waiting on a timer would
+      // inflate the measured RTT.
       await (nowMs - startMs < PING_SPIN_MS ? this.#yield() : this.#sleep(1));
     }
     this.#awaited.delete(address);

@@ -43,7 +43,8 @@ import type { IpamReportInput } from './report.js';
 import { toStoredRange } from './stored-range.js';
 
 /**
- * How often to check whether unmanaged addresses, which no allocator assigned, are still in use.
+ * How often to check whether unmanaged addresses are still in use. An unmanaged address is one that
+ * a device uses although no allocator assigned it.
  */
 const UNMANAGED_CHECK_INTERVAL_MS = 30_000;
 
@@ -163,15 +164,15 @@ export class AddressService implements IpamControl {
     workloads.use({ addresses: this.runner });
     const watched = this.runner.list().filter((holder) => holder.watched);
     await workloads.begin(new Map(watched.map(({ ident }) => [ident, ports.get(ident) ?? null])));
-    // Defer the call, because the mesh invokes this callback in the middle of updating its own
-    // state.
+    // Defer the call, because the mesh invokes this callback while it is still updating its state.
     mesh.onPeersChanged(() => setImmediate(() => this.runner.handlePeersChanged()));
     this.#endChecks = scheduler.every(5000, 'address check', () => this.#check());
   }
 
   /**
-   * Verifies that the workload is running, and starts tracking it. If it appears to have exited,
-   * the container engine is queried, because its start event may be delayed.
+   * Verifies that the workload is running, and starts tracking it. If the registry lists the
+   * workload as exited, this queries the container engine, because the engine's start event may not
+   * have arrived yet.
    */
   async expectRunning(ident: string): Promise<void> {
     const { workloads } = this;
@@ -187,7 +188,10 @@ export class AddressService implements IpamControl {
     workloads.expect(ident);
   }
 
-  /** Enables renumbering once workloads can be reconfigured, and performs any that is pending. */
+  /**
+   * Enables the renumbering of workloads whose addresses belong to another peer, and processes any
+   * pending addresses. Call this once workloads can be reconfigured.
+   */
   async renumberWith(renumbering: Renumbering): Promise<void> {
     this.#renumbering = renumbering;
     await this.#renumber();
@@ -213,8 +217,8 @@ export class AddressService implements IpamControl {
   }
 
   #dataHold(): string | null {
-    // Check both, because a later merge can clear the list while a workload is still being
-    // renumbered.
+    // Check the flag as well as the list, because another conflict check can clear the list while a
+    // workload is still being renumbered.
     const isBusy = this.#isRenumbering || this.#stranded.length > 0;
     if (isBusy) return 'local workloads are being renumbered';
     return this.runner.isArriving ? 'the address conflict check is in progress' : null;
@@ -236,9 +240,9 @@ export class AddressService implements IpamControl {
   }
 
   /**
-   * Releases duplicate addresses that are no longer configured locally. Addresses found at startup
-   * are claimed automatically, and a manually configured one, such as a VRRP address, may since
-   * have moved to another host.
+   * Releases duplicate addresses that are no longer configured on this host. The router claims all
+   * addresses that it finds at startup. A manually configured address, such as a VRRP address, may
+   * have moved to another host since then.
    */
   async #releaseMoved(): Promise<void> {
     const { duplicates } = this.runner.status();
@@ -278,11 +282,11 @@ export class AddressService implements IpamControl {
     await this.#releaseMoved();
     await this.#checkUnmanaged();
     if (!this.keepsSources) return;
-    const own = this.runner.status().entries.filter(({ peer }) => peer === this.#localPeer);
-    // Ring entries never wrap around the end of the address space, because such a range is split in
-    // two.
+    const localRanges = this.runner.status().entries.filter(({ peer }) => peer === this.#localPeer);
+    // The ranges in the status never wrap around, because a ring entry that wraps is listed as two
+    // ranges.
     const { host, hostDeps } = this.#deps;
-    const ranges = own.flatMap(({ token, size }) => {
+    const ranges = localRanges.flatMap(({ token, size }) => {
       const ends = [token, token + size - 1].map((end) => {
         return { address: formatIpv4(end as Ipv4), prefixLength: 32 };
       });

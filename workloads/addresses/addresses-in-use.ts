@@ -40,11 +40,12 @@ export const storedAddressOwners = (
 
 /**
  * Finds the addresses in use on the bridge and its workloads at startup, so that they can be
- * claimed. A workload that can configure its own addresses must not be able to take another's
- * address or exhaust the range. A pod is therefore limited to the addresses that port security
- * allows, and any other workload to `MAX_WORKLOAD_ADDRESSES` unrecorded addresses.
- * @param storedOwners The stored owner of each address, which takes precedence over what is found
- *   on the host.
+ * claimed. A workload that can configure its own addresses must not be able to take another
+ * workload's address or exhaust the range. A pod can therefore only claim the addresses that port
+ * security allows. Any other workload can claim at most `MAX_WORKLOAD_ADDRESSES` addresses that
+ * have no stored owner.
+ * @param storedOwners The stored owner of each address. It takes precedence over the owner found on
+ *   the host.
  */
 export async function findPreClaims(
   host: InspectedHost,
@@ -66,7 +67,8 @@ export async function findPreClaims(
     for (const cidr of addressesIn(cidrs)) {
       if (allowed?.includes(cidr.address) === false) continue;
       const owner = storedOwners.get(cidr.address);
-      // workloads/vms/ claims the addresses on external ports under a different ID.
+      // Skip bridge ports that Weave Net did not create. The VM service (workloads/vms/) claims
+      // their addresses under a different ID.
       if (owner === undefined && !isWeavePort(portName)) continue;
       if (owner === undefined && ++unrecorded > MAX_WORKLOAD_ADDRESSES) continue;
       const { ident, watched } = owner ?? { ident: found, watched: true };
@@ -79,8 +81,8 @@ export async function findPreClaims(
 }
 
 /**
- * Returns the addresses currently configured on this host's interfaces, by owner, in the
- * allocator's IPv4 form.
+ * Returns the addresses currently configured on the bridge and its workloads, keyed by owner.
+ * Derived IPv6 addresses are converted to their IPv4 addresses.
  */
 export async function findConfiguredAddresses(
   host: Pick<HostNetwork, 'bridgeState' | 'attachments'>,

@@ -1,12 +1,12 @@
 /**
- * Assigns the requested addresses when a workload is attached or the host is exposed. It
- * coordinates the allocator and the host network, and rolls one back if the other fails.
- * allocator and the host's network: when one fails, the other is rolled back.
+ * Assigns the requested addresses when a workload is attached or the host is exposed. This involves
+ * both the allocator and the host network. If one step fails, the other is rolled back.
  *
- *   attach, expose: identify workload ─> allocate or claim ─> interface
- *   detach, hide:   identify workload ─> interface ─> release
- * Specific addresses also work if IPAM is disabled. An IPv6 address is tracked as its corresponding
- * IPv4 address, and requests an IPv6-only interface.
+ *    attach, expose: identify workload ─> allocate or claim ─> interface
+ *    detach, hide:   identify workload ─> interface ─> release
+ *
+ * Specific addresses can be assigned even if IPAM is disabled. Requesting an IPv6 address creates
+ * an IPv6-only interface, and the allocator tracks the corresponding IPv4 address.
  * Source: docs/reference/cli.md 3, 4.
  */
 import type { Env } from '../../core/env.js';
@@ -50,7 +50,7 @@ export interface ChangedWorkload {
   readonly id: string;
   /** The affected addresses, in CIDR notation. */
   readonly cidrs: readonly string[];
-  /** Whether these were the workload's last addresses, so that its interface was removed too. */
+  /** Whether the workload has no addresses left, in which case its interface was removed too. */
   readonly isLast: boolean;
 }
 
@@ -102,11 +102,13 @@ export class AddressAssigner {
     const wanted = this.#parse(args);
     const { id } = await workloads.identify(target);
     return await this.#queue.run(id, async () => {
-      // Read the addresses inside the queue, because an attach may have been in progress.
+      // Read the addresses only once the queue runs this task, because a concurrent attach may have
+      // just changed them.
       const { addresses, isHalfAttached } = await workloads.identify(target);
       const chosen = this.#choose(wanted, addresses);
       const left = this.#leftOver(wanted, id, chosen);
-      // Passing an empty list would remove all addresses and the interface.
+      // Skip the detach if no address matched, because an empty list would remove all addresses and
+      // the interface.
       const isPresent = chosen.length > 0 || isHalfAttached;
       const removed = isPresent ? await weaveAttach.detach(target, chosen.map(formatCidr)) : [];
       if (removed.length === 0 && left.length === 0 && !isHalfAttached) {
@@ -141,8 +143,8 @@ export class AddressAssigner {
   }
 
   /**
-   * Removes addresses from the bridge and releases them. The result includes addresses that were
-   * not exposed.
+   * Removes addresses from the bridge and releases them. Returns the selected addresses, including
+   * any that were not on the bridge.
    */
   async hide(args: readonly string[]): Promise<readonly string[]> {
     const { host } = this.#deps;
@@ -222,7 +224,7 @@ export class AddressAssigner {
     const { ident, watched, addresses } = owner;
     if (argument.kind === 'any') {
       const { subnet } = argument;
-      // `#parse` rejects this kind of argument if IPAM is disabled.
+      // `ipam` is not null here, because `#parse` rejects subnet arguments if IPAM is disabled.
       return await (ipam as AddressService).runner.allocate({ ident, subnet, watched }, options);
     }
     const { cidr } = argument;
@@ -232,7 +234,8 @@ export class AddressAssigner {
       if (isUnused) await probes.expectUnused(cidr);
       return { cidr, fresh: false };
     }
-    // Claim optimistically, so that a request for a specific address does not wait for other peers.
+    // Don't wait for an unknown or unreachable range owner to grant an address that the user
+    // specified.
     const request = { ident, cidr, watched, optimistic: true, anycast };
     return { cidr, fresh: await ipam.runner.claim(request, { ...options, isUnused }) };
   }

@@ -1,7 +1,7 @@
 /**
- * Automatically assigns this host an overlay address, once only. After that, the stored exposures
- * (host/routes/exposures.ts) apply, so `weave hide` is permanent. This runs in the background,
- * because allocation may have to wait for other hosts.
+ * Automatically assigns an overlay address to this host. This happens only once. Later runs restore
+ * the stored bridge addresses (host/routes/exposures.ts), so `weave hide` is permanent. The
+ * assignment runs in the background, because allocation may have to wait for other hosts.
  */
 
 import type { Env } from '../../core/env.js';
@@ -13,10 +13,16 @@ import type { IpamStatus } from '../../ipam/interfaces.js';
 import { cidrSize } from '../../ipam/space/range.js';
 import type { ExposeOptions } from '../attach-control.js';
 
-/** The fraction of the range that hosts may take automatically. The rest is left for workloads. */
+/**
+ * The maximum fraction of the allocation range that is automatically assigned to hosts. The rest is
+ * reserved for workloads.
+ */
 const MAX_HOST_FRACTION = 1 / 16;
 const WARNING_KEY = 'host address';
-/** While idle, only every tenth check is performed, which is one every five seconds. */
+/**
+ * While no address needs to be assigned, only every tenth poll runs the check (once every five
+ * seconds).
+ */
 const IDLE_CHECK_RATIO = 10;
 
 export interface MeshSummary {
@@ -24,7 +30,7 @@ export interface MeshSummary {
   readonly targets: number;
   /** The number of hosts in the mesh, including this one. */
   readonly hosts: number;
-  /** Whether any neighbour runs Weave Net 2, where hosts only get an address on request. */
+  /** Whether any neighbour runs Weave Net 2, which only assigns a host an address on request. */
   readonly hasLegacyPeers: boolean;
 }
 
@@ -99,7 +105,8 @@ export class HostAddressAssigner {
     try {
       await expose([], options);
     } catch (error) {
-      // The range conflicts with one of the host's routes, such as its default gateway.
+      // The `network-taken` error means that the range conflicts with a host route, such as the
+      // route to the default gateway.
       if (errorCode(error) !== 'network-taken') throw error;
       this.#giveUp(errorText(error));
     }
@@ -107,9 +114,9 @@ export class HostAddressAssigner {
   }
 
   /**
-   * Gives up and returns true if the host is communicating with an external address inside the
-   * default subnet. An overlay address would divert that traffic to the bridge, which could
-   * disconnect the administrator.
+   * Returns whether the host is communicating with an underlay address inside the default subnet,
+   * and disables automatic assignment if so. An overlay address would divert that traffic to the
+   * bridge, which could disconnect the administrator.
    */
   #findsConflict(status: IpamStatus): boolean {
     const defaultSubnet = toCidr(status.defaultSubnet);
@@ -124,10 +131,10 @@ export class HostAddressAssigner {
   }
 
   #giveUp(why: string): void {
-    const { disable: renounce } = this.#deps;
+    const { disable } = this.#deps;
     const { health } = this.#deps.env;
     health.set(WARNING_KEY, `not assigning an overlay address to this host: ${why}`);
-    renounce();
+    disable();
     this.#step = { kind: 'rest' };
   }
 }

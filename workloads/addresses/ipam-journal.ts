@@ -33,7 +33,10 @@ const FLAGS =
 const headerSchema = z.object({
   schema: z.number(),
   base: z.string(),
-  /** The ID of the previous snapshot. Applying its changes to it yields the snapshot `base`. */
+  /**
+   * The ID of the previous snapshot. The current snapshot, `base`, is the previous snapshot with
+   * the previous journal applied.
+   */
   after: z.string().nullable(),
 });
 const changeSchema = z.object({
@@ -75,7 +78,7 @@ export function readJournal(
 ): JournalReplayResult {
   const lines = text.split('\n');
   const rest = lines.pop() as string;
-  const owned = new Map(snapshot.owned.map((holding) => [holding.ident, holding]));
+  const owned = new Map(snapshot.owned.map((allocation) => [allocation.ident, allocation]));
   let head: SnapshotHead = snapshotHead(snapshot);
   let sum = '';
   let changes = 0;
@@ -100,7 +103,7 @@ export function readJournal(
       }
       const change = changeSchema.parse(JSON.parse(json));
       head = change.head ?? head;
-      for (const holding of change.set ?? []) owned.set(holding.ident, holding);
+      for (const allocation of change.set ?? []) owned.set(allocation.ident, allocation);
       for (const ident of change.gone ?? []) owned.delete(ident);
       changes += 1;
     } catch (error) {
@@ -111,8 +114,8 @@ export function readJournal(
 }
 
 /**
- * Appends changes to a journal file. An instance must not be used after an error, but earlier
- * changes remain intact.
+ * Appends changes to a journal file. After a write error, the instance must be discarded. Changes
+ * that were written before the error remain intact.
  */
 export class IpamJournal {
   readonly #file: FileHandle;
@@ -132,7 +135,7 @@ export class IpamJournal {
     const journal = new IpamJournal(await open(path, FLAGS, 0o600));
     try {
       await journal.#append({ schema: STATE_VERSION, base, after });
-      // If the file is new, its directory entry must be durable as well.
+      // Sync the directory too, so that a newly created journal file survives a crash.
       await syncDirectory(dirname(path));
       return journal;
     } catch (error) {
@@ -149,9 +152,9 @@ export class IpamJournal {
   async append({ head, holders }: IpamChange): Promise<void> {
     const set: ParsedAllocation[] = [];
     const gone: string[] = [];
-    for (const [ident, holding] of holders) {
-      if (holding === null) gone.push(ident);
-      else set.push(holding);
+    for (const [ident, allocation] of holders) {
+      if (allocation === null) gone.push(ident);
+      else set.push(allocation);
     }
     const change: Change = {};
     if (head !== null) change.head = head;

@@ -1,7 +1,7 @@
 /**
- * Persists the allocator's state, which consists of range ownership and allocated addresses. It is
- * stored as a snapshot (durable-file.ts) plus a journal of later changes (ipam-journal.ts), so most
- * changes need only one short write.
+ * Persists the allocator's state, which consists of range ownership and allocated addresses. The
+ * state is stored as a snapshot (durable-file.ts) plus a journal of later changes
+ * (ipam-journal.ts), so most changes need only one short write.
  *
  *    PREFIXipam.json     the snapshot and its ID
  *    PREFIXipam.journal  that ID, followed by one line per change
@@ -31,7 +31,10 @@ export class IpamFileStore implements IpamStore {
   readonly #log: Logger;
   /** The open journal, or null if the next change must be written as a snapshot. */
   #journal: IpamJournal | null = null;
-  /** The loaded state if it includes changes from the journal, or null. */
+  /**
+   * The state loaded at startup, kept only if it differs from the snapshot file because journal
+   * entries were applied.
+   */
   #merged: IpamSnapshot | null = null;
   #limitBytes = MIN_LIMIT_BYTES;
   /** The ID of the current snapshot. */
@@ -39,8 +42,9 @@ export class IpamFileStore implements IpamStore {
   readonly #previousFile: DurableFile<StoredSnapshot>;
 
   /**
-   * @param options.dbPrefix The value of `--db-prefix`, to which `ipam.json` and `ipam.journal` are
-   *   appended.
+   * Creates the store.
+   * @param options.dbPrefix The value of `--db-prefix`. The file names `ipam.json` and
+   *   `ipam.journal` are appended to this prefix.
    */
   constructor(options: { dbPrefix: string }, deps: { log: Logger }) {
     this.#journalPath = `${options.dbPrefix}${StateFile.addressJournal}`;
@@ -72,7 +76,8 @@ export class IpamFileStore implements IpamStore {
     const reading = readJournal(text, id, snapshot);
     const { fault, why, changes } = reading;
     if (fault === 'torn') {
-      // This is harmless, because a change only takes effect after it has been written completely.
+      // An incomplete last entry is harmless, because a change only takes effect once it has been
+      // written completely.
       this.#log.warn('ignoring incomplete last entry in the IPAM journal', { error: why });
     } else if (fault === 'damaged') {
       this.#log.error('IPAM journal is corrupt; using only the entries before the corruption', {
@@ -140,8 +145,8 @@ export class IpamFileStore implements IpamStore {
       const isFile = statSync(this.#journalPath, { throwIfNoEntry: false })?.isFile() === true;
       if (isFile) renameSync(this.#journalPath, previous(this.#journalPath));
       const journal = await IpamJournal.create(this.#journalPath, id, after);
-      // Also journal this change, so that the state can be rebuilt from the previous snapshot and
-      // the two journals.
+      // The new snapshot already includes this change. Append it to the journal as well, so that
+      // the state can be rebuilt from the previous snapshot and the two journals.
       await journal.append(change);
       this.#journal = journal;
     } catch (error) {

@@ -1,6 +1,6 @@
 /**
- * The Prometheus metrics of the allocator. They are absent while it is disabled, because a value of
- * 0 would trigger alerts. Source: docs/reference/metrics.md 2, 4.
+ * The Prometheus metrics of the allocator. They are omitted while IPAM is disabled, because values
+ * of 0 would trigger alerts. Source: docs/reference/metrics.md 2, 4.
  */
 import type { Report } from '../../api/report.js';
 import { counter, gauge, type MetricFamily, samplesByLabel } from '../../core/metrics.js';
@@ -8,17 +8,17 @@ import { counter, gauge, type MetricFamily, samplesByLabel } from '../../core/me
 const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned'];
 
 export const ipamMetrics: readonly MetricFamily<Report>[] = [
-  gauge('weave_ips', 'Addresses in use on this peer.', ({ IPAM: ipam }) =>
+  gauge('weave_ips', 'Number of IP addresses in use on this peer.', ({ IPAM: ipam }) =>
     ipam == null ? [] : samplesByLabel('state', { 'local-used': ipam.ActiveIPs }),
   ),
   gauge(
     'weave_max_ips',
-    'Size of the whole allocation range.',
+    'Total number of IP addresses in the allocation range.',
     (report) => report.IPAM?.RangeNumIPs,
   ),
   gauge(
     'weave_ipam_unreachable_peers',
-    'Unreachable peers that own ranges.',
+    'Number of unreachable peers that own IP ranges.',
     (report) => unreachable(report)?.peers,
   ),
   gauge(
@@ -39,34 +39,34 @@ export const ipamMetrics: readonly MetricFamily<Report>[] = [
   ),
   gauge(
     'weave_ipam_pending_allocates',
-    'Pending allocations.',
+    'Number of pending requests to allocate an IP address.',
     ({ IPAM: ipam }) => ipam && (ipam.PendingAllocates?.length ?? 0),
   ),
   gauge(
     'weave_ipam_pending_claims',
-    'Pending claims.',
+    'Number of pending requests to claim a specific IP address.',
     ({ IPAM: ipam }) => ipam && (ipam.PendingClaims?.length ?? 0),
   ),
   gauge(
     'weave_ipam_conflicts',
-    'Address ranges with conflicting owners.',
-    ({ WeaveNet: own }) => own?.Ipam?.Conflicts.length,
+    'Number of IP ranges that are claimed by more than one peer.',
+    ({ WeaveNet: extras }) => extras?.Ipam?.Conflicts.length,
   ),
   gauge(
     'weave_ipam_stranded',
-    "Addresses in use on this peer that belong to another peer's range.",
-    ({ WeaveNet: own }) => own?.Ipam?.Stranded.length,
+    "Number of IP addresses in use on this peer that are in another peer's range.",
+    ({ WeaveNet: extras }) => extras?.Ipam?.Stranded.length,
   ),
   gauge(
     'weave_ipam_duplicates',
-    'Addresses in use on both this peer and another peer.',
-    ({ WeaveNet: own }) => own?.Ipam?.Duplicates.length,
+    'Number of IP addresses in use on both this peer and another peer.',
+    ({ WeaveNet: extras }) => extras?.Ipam?.Duplicates.length,
   ),
   gauge(
     'weave_ipam_held',
     'Whether address allocation is paused, by reason; see weave ipam check.',
-    ({ WeaveNet: own }) => {
-      const ipam = own?.Ipam;
+    ({ WeaveNet: extras }) => {
+      const ipam = extras?.Ipam;
       return ipam == null
         ? []
         : HELD_REASONS.map((reason) => [{ reason }, ipam.PausedReason === reason ? 1 : 0]);
@@ -75,16 +75,16 @@ export const ipamMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_ipam_ring_entries',
     'Number of ranges in the IPAM ring.',
-    ({ WeaveNet: own }) => own?.Ipam?.RingEntries,
+    ({ WeaveNet: extras }) => extras?.Ipam?.RingEntries,
   ),
-  counter('weave_ipam_events_total', 'Address allocator events, by type.', ({ WeaveNet: own }) =>
-    samplesByLabel('event', own?.Ipam?.Counters),
+  counter('weave_ipam_events_total', 'Address allocator events, by type.', ({ WeaveNet: extras }) =>
+    samplesByLabel('event', extras?.Ipam?.Counters),
   ),
   counter(
     'weave_ipam_saves_total',
     'Writes of the allocator state to disk, by result.',
-    ({ WeaveNet: own }) => {
-      const ipam = own?.Ipam;
+    ({ WeaveNet: extras }) => {
+      const ipam = extras?.Ipam;
       return samplesByLabel('result', ipam && { ok: ipam.Saves, failed: ipam.SaveFailures });
     },
   ),

@@ -27,11 +27,12 @@ import type { IpamInit } from '../../ipam/interfaces.js';
 import { parseSubnet } from '../../ipam/space/range.js';
 
 /**
- * The minimum reclaim timeout. A shorter one would take ranges from peers that are only restarting.
+ * The minimum value of `--ipalloc-reclaim-after`. With a shorter timeout, peers that are only
+ * restarting could lose their ranges.
  */
 const MIN_RECLAIM_MS = 5 * 60_000;
 const MAX_RECLAIM_MS = 365 * 24 * 3600_000;
-/** The upper limit for `consensus=N`, which is larger than any real mesh. */
+/** The upper limit for N in `--ipalloc-init consensus=N`. No real mesh has this many peers. */
 const MAX_PEERS = 10_000;
 
 /** Parses a subnet, or returns null for an empty string. Throws if the subnet is invalid. */
@@ -123,25 +124,25 @@ export const ipamOptions = {
   ),
   'ipalloc-range6': valueOption(
     checkedString(parseIpv6Range),
-    'IPv6 prefix (/96 or shorter) for the IPv6 addresses derived from the range; must match on all hosts; auto generates a private prefix; empty disables IPv6',
+    'IPv6 prefix (/96 or shorter) to which the IPv4 address of each workload is appended to form its IPv6 address; must match on all hosts; auto generates a private prefix; empty disables IPv6',
     'auto',
     'WEAVE_IPALLOC_RANGE6',
   ),
   'ipalloc-default-subnet': valueOption(
     checkedString(parseOptionalSubnet),
-    'subnet to allocate from when a request does not specify one (default: the whole range)',
+    'subnet to allocate addresses from when a request does not specify a subnet (default: the whole allocation range)',
   ),
   'ipalloc-init': valueOption(
     checkedString(parseIpamInit),
-    'how the range is initially divided: consensus[=PEERS], seed=NAME,... or observer',
+    'how the allocation range is initially divided among peers: consensus[=PEERS], seed=NAME,... or observer',
     'consensus',
   ),
   'ipalloc-reclaim-after': valueOption(
     checkedString(parseReclaimAfter),
-    'reclaim the range of a peer that has been unreachable for this long; 0 = never',
+    'take over the IP ranges of a peer that has been unreachable for this long; 0 = never',
     '0',
   ),
-  'ipalloc-allow-overlap': flagOption('start even if the range overlaps a host route'),
+  'ipalloc-allow-overlap': flagOption('start even if the allocation range overlaps a host route'),
 };
 
 const NEED_RANGE = [
@@ -183,11 +184,11 @@ export function buildIpamConfig(
     ipv6Range: ipv6Range === 'auto' ? defaultIpv6Range(universe) : ipv6Range,
     init: values['ipalloc-init'],
     /**
-     * How long to wait before reclaiming an unreachable peer's ranges. If null, only `weave rmpeer`
-     * reclaims them.
+     * How long a peer must be unreachable before its ranges are taken over automatically. If null,
+     * ranges are only taken over by `weave rmpeer`.
      */
     reclaimAfterMs: values['ipalloc-reclaim-after'],
-    /** Whether to start even if the range overlaps a host route. */
+    /** Whether to start even if the allocation range overlaps a host route. */
     allowOverlap: values['ipalloc-allow-overlap'],
   });
 }
@@ -195,8 +196,8 @@ export function buildIpamConfig(
 /** Returns a warning if this peer is missing from its own seed list. */
 export function ipamWarnings(config: IpamConfig | null, name: PeerName | null): string[] {
   if (config?.init.mode !== 'seed' || name === null || config.init.peers.includes(name)) return [];
-  const own = formatPeerName(name);
+  const localName = formatPeerName(name);
   return [
-    `--ipalloc-init: ${own} (this peer) is not in the seed list, so it initially owns no addresses`,
+    `--ipalloc-init: ${localName} (this peer) is not in the seed list, so it initially owns no addresses`,
   ];
 }

@@ -26,7 +26,8 @@ export function activeRemoteAddresses(
     const [, , remote = '', state] = line.trim().split(/\s+/);
     const address = remote.split(':')[0]?.replace(new RegExp(`^${MAPPED}`), '') ?? '';
     if (state !== ESTABLISHED || address.length !== 8) continue;
-    // Both supported CPU architectures are little-endian.
+    // The kernel prints the address in host byte order, which is little-endian on both supported
+    // CPU architectures.
     found.add(ipFromBytes(Buffer.from(address, 'hex').reverse()));
   }
   return [...found];

@@ -5,7 +5,7 @@
  *    this host           A new address is exposed, and then the old one is hidden.
  *    Docker endpoint     The engine disconnects and reconnects the container.
  *    pod                 Pods cannot change address, so the interface is deleted on a conflict.
- *    attached workload   A new address is attached and takes over the names; the old one is detached.
+ *    attached workload   A new address gets the DNS names, and then the old one is detached.
  *    no known interface  The address is left alone, and both hosts report any conflict.
  */
 
@@ -22,14 +22,17 @@ import { EXPOSE_IDENT, type StrandedAddressStatus } from '../../ipam/interfaces.
 import type { AttachControl } from '../attach-control.js';
 import type { WorkloadRegistry } from '../registry/workload-registry.js';
 
-/** How long to wait for a new address. After this, the old address is removed anyway. */
+/**
+ * How long to wait for a replacement address. If none is allocated in time, the conflicting address
+ * is removed anyway.
+ */
 const LIMIT_MS = 30_000;
 /**
- * The shorter timeout used after one allocation has timed out, because traffic is held until every
- * workload is done.
+ * The timeout for the remaining allocations once one allocation has timed out. It is short because
+ * traffic is blocked until all workloads have been renumbered.
  */
 const NEXT_LIMIT_MS = 1_000;
-/** How long a renumbering is shown in `weave status`. */
+/** How long `weave status` reports that a workload was renumbered. */
 const SHOWN_MS = 10 * 60_000;
 const MAX_SHOWN = 20;
 
@@ -56,8 +59,8 @@ export interface RenumberDeps {
   };
   readonly docker: {
     /**
-     * Reconnects the container that has the address. Returns its new address, or null if no engine
-     * assigned the old one.
+     * Reconnects the container that has this address. Returns the container's new address, or null
+     * if the old address was not assigned through a container engine.
      */
     renumber(address: Ip): Promise<string | null>;
   } | null;
@@ -80,13 +83,14 @@ export class Renumbering {
     this.#deps = deps;
   }
 
-  /** The renumberings of the last ten minutes. */
+  /** The workloads that were renumbered in the last ten minutes. */
   get recent(): readonly RenumberedWorkload[] {
     return this.#done.filter(({ atMs }) => this.#deps.env.clock.nowMs() - atMs < SHOWN_MS);
   }
 
   /**
-   * Replaces each stranded address. Errors are logged rather than thrown.
+   * Replaces each local address that is in another peer's range. Errors are logged rather than
+   * thrown.
    * @param taken The addresses that are known to be in use on another host.
    */
   async replace(stranded: readonly StrandedAddressStatus[], taken: ReadonlySet<Ip>): Promise<void> {
@@ -212,7 +216,7 @@ export class Renumbering {
 /** Returns the `net:` argument that requests an address in the same subnet. */
 const subnetArgument = (cidr: string): string => `net:${formatCidr(networkOf(parseCidr(cidr)))}`;
 
-/** Formats a renumbering for `weave status`. */
+/** Formats a workload's old and new addresses for `weave status`. */
 export const formatRenumbered = ({ workload, before, after }: RenumberedWorkload): string => {
   const addressIn = (cidr: string): string => cidr.replace(/\/.*/, '');
   return after === null

@@ -1,6 +1,6 @@
 /**
- * Builds the IPAM sections of the status report: the fields defined by Weave Net 2, and the version
- * 3 extras.
+ * Builds the IPAM sections of the status report. They contain the fields that Weave Net 2 defined
+ * and the fields added in version 3.
  */
 import type { ReportIpam, ReportIpamExtras } from '../../api/report.js';
 import { toGoMap } from '../../core/exact-json.js';

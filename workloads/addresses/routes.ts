@@ -60,19 +60,25 @@ export function ipamRoutes(ipam: IpamControl): Route[] {
 }
 
 function allocationRoutes(ipam: IpamControl): Route[] {
-  const holderOf = (request: HttpRequest) => {
+  const parseOwner = (request: HttpRequest) => {
     return { ident: identOf(request), watched: isParameterTrue(request, 'check-alive') };
   };
-  /** Runs an allocator request, after checking that a watched workload is still running. */
-  const run = async <T>({ ident, watched }: ReturnType<typeof holderOf>, ask: () => Promise<T>) => {
+  /**
+   * Runs an allocator request. If the client set `check-alive`, this first verifies that the
+   * workload is running.
+   */
+  const run = async <T>(
+    { ident, watched }: ReturnType<typeof parseOwner>,
+    ask: () => Promise<T>,
+  ) => {
     if (watched && ident !== ANONYMOUS_IDENT) await ipam.expectRunning(ident);
     return await ask();
   };
   const allocate = async (request: HttpRequest, reply: HttpResponse, subnet: Cidr | null) => {
-    const [holder, signal] = [holderOf(request), clientSignal(reply)];
+    const [owner, signal] = [parseOwner(request), clientSignal(reply)];
     return await respondOrCancel(reply, async () => {
-      const allocation = { ...holder, subnet };
-      const { cidr } = await run(holder, () => ipam.runner.allocate(allocation, { signal }));
+      const allocation = { ...owner, subnet };
+      const { cidr } = await run(owner, () => ipam.runner.allocate(allocation, { signal }));
       return sendText(reply, 200, formatCidr(cidr));
     });
   };
@@ -91,12 +97,12 @@ function allocationRoutes(ipam: IpamControl): Route[] {
       method: 'PUT',
       path: ApiPath.cidrOf,
       handle: async (request, reply) => {
-        const [holder, signal] = [holderOf(request), clientSignal(reply)];
+        const [owner, signal] = [parseOwner(request), clientSignal(reply)];
         const optimistic = isParameterTrue(request, 'noErrorOnUnknown');
-        const allocation = { ...holder, cidr: cidrOf(request), optimistic };
+        const allocation = { ...owner, cidr: cidrOf(request), optimistic };
         return await respondOrCancel(reply, async () => {
           await prefixed('Unable to claim: ', async () => {
-            await run(holder, () => ipam.runner.claim(allocation, { signal }));
+            await run(owner, () => ipam.runner.claim(allocation, { signal }));
           });
           return sendText(reply, 204, '');
         });
@@ -194,7 +200,10 @@ function addressOf(request: HttpRequest): Ip {
   }
 }
 
-/** The error codes of cancelled requests. Weave Net 2 clients expect status 200 for these. */
+/**
+ * The error codes that indicate a cancelled request. Weave Net 2 clients expect HTTP status 200 for
+ * a cancelled request.
+ */
 const CANCELLED: ReadonlySet<string> = new Set(['ipam-cancelled', 'ipam-leaving']);
 const isCancelled = (error: unknown): boolean =>
   error instanceof RequestError && CANCELLED.has(error.code);

@@ -8,7 +8,7 @@ import { formatCidr, parseCidr } from '../../core/ip.js';
 import { defaultIpv6Range } from '../../core/ipv6-mapping.js';
 import type { IpamConfig } from './options.js';
 
-/** The stored form of the range in use. */
+/** The allocation range in effect, as stored on disk. */
 export interface StoredRange {
   readonly universe: string;
   readonly defaultSubnet: string;

@@ -10,15 +10,17 @@ import type { ContainerNaming } from './options.js';
 /** The maximum hostname length on Linux (HOST_NAME_MAX). */
 const MAX_CHARS = 64;
 /**
- * Matches an engine's default hostname, which is a short container ID. It may be the ID of another
- * container whose network namespace is shared.
+ * Matches the default hostname that a container engine assigns, which is a short container ID. If
+ * the container shares another container's network namespace, the ID may be that of the other
+ * container.
  */
 const SHORT_ID = /^[0-9a-f]{12}$/;
 
 /**
- * Returns a container's fully qualified DNS name, or null if the result would be invalid or too
- * long. A fully qualified hostname is used unchanged. Otherwise the label, custom hostname or
- * container name is rewritten, and the domain is appended.
+ * Returns a container's fully qualified DNS name, or null if the name would be invalid or too long.
+ * A fully qualified hostname is used unchanged. Otherwise, the name is based on the configured
+ * label, the custom hostname or the container name, in that order. `--hostname-match` is applied to
+ * it, and the domain is appended.
  */
 export function containerFqdn(
   container: ContainerInfo,

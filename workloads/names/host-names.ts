@@ -20,7 +20,10 @@ export interface HostNamesDeps {
   readonly nickname: () => string;
   /** Returns this host's overlay addresses, at most one per address family. */
   readonly addresses: () => readonly string[];
-  /** Returns whether the names of other hosts have been received, or none are expected. */
+  /**
+   * Returns whether it is safe to choose a DNS name for this host, because other hosts' names have
+   * been received or no other hosts are expected.
+   */
   readonly isSynced: () => boolean;
   readonly log: Logger;
 }
@@ -71,7 +74,8 @@ export class HostNames {
     const hosts = new Map<PeerName, NamedHost>();
     for (const { hostname, containerId, type, data, origin, tombstone } of names.table.all()) {
       if (containerId !== HOST_IDENT || type !== 'A' || tombstone !== 0) continue;
-      // Validate the label, or a malicious peer could inject lines into /etc/hosts.
+      // Validate the hostname, because a malicious peer could otherwise inject lines into
+      // /etc/hosts.
       const label = hostname.slice(0, -names.domain.length - 1);
       if (!names.isLocal(hostname) || !isHostLabel(label)) continue;
       hosts.set(origin, { peer: origin, hostname, address: data });
@@ -82,9 +86,9 @@ export class HostNames {
   }
 
   /**
-   * Chooses this host's DNS name. On a conflict the newcomer gets a suffix, which it keeps across
-   * restarts.
-   * @param present The host's current name, if any.
+   * Chooses this host's DNS name. If another host already has the name, this host adds a suffix,
+   * and keeps the suffix across restarts.
+   * @param present This host's current DNS name, or null if it has none.
    */
   #choose(present: string | null): string | null {
     const localPeer = this.#localPeer;
@@ -92,8 +96,8 @@ export class HostNames {
     const label = toDnsLabel(nickname());
     if (label === null) return null;
     const end = formatPeerName(localPeer).replaceAll(':', '').slice(-4);
-    // Do not assume that the host still owns the plain name, because another host may have taken
-    // it.
+    // If the previous name had no suffix, treat it as a new registration, because another host may
+    // have taken the name in the meantime.
     const former = this.#previousName === `${label}.${names.domain}` ? null : this.#previousName;
     return chooseUniqueDnsName(names, {
       label,
@@ -110,17 +114,19 @@ export interface UniqueNameRequest {
   readonly label: string;
   /** The currently registered name, or null. */
   readonly present: string | null;
-  /** The suffix that makes the name unique on a conflict. */
+  /** The suffix to append if the name is already taken. */
   readonly suffix: string;
   readonly isOther: (entry: NameEntry) => boolean;
   /**
-   * Returns whether the other entry keeps the name when both owners already have it, as after a
-   * merge.
+   * Returns whether the given entry wins when both owners have already registered the same name,
+   * for example after two networks merge.
    */
   readonly hasPriority: (entry: NameEntry) => boolean;
 }
 
-/** Returns the plain name if it is available, and otherwise the name with a unique suffix. */
+/**
+ * Returns the requested DNS name if it is available, and otherwise the name with a unique suffix.
+ */
 export function chooseUniqueDnsName(
   names: NameRegistry,
   { label, present, suffix: end, isOther, hasPriority: isAhead }: UniqueNameRequest,

@@ -1,5 +1,5 @@
 /**
- * The Prometheus metrics of the name service. They are absent while it is disabled.
+ * The Prometheus metrics of the name service. They are omitted while DNS is disabled.
  * Source: docs/reference/metrics.md 2, 4.
  */
 import type { Report } from '../../api/report.js';
@@ -14,14 +14,14 @@ import {
 export const dnsMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_dns_entries',
-    'Live DNS entries registered by this peer.',
+    'Number of DNS entries registered by this peer, excluding deleted entries.',
     ({ DNS: dns, Router: router }) =>
       dns &&
       (dns.Entries ?? []).filter((entry) => entry.Tombstone === 0 && entry.Origin === router.Name)
         .length,
   ),
-  counter('weave_dns_queries_total', 'DNS queries answered.', ({ WeaveNet: own }) =>
-    (own?.Dns?.Queries ?? []).map(({ Type: type, Rcode: rcode, Count }) => [
+  counter('weave_dns_queries_total', 'DNS queries answered.', ({ WeaveNet: extras }) =>
+    (extras?.Dns?.Queries ?? []).map(({ Type: type, Rcode: rcode, Count }) => [
       { type, rcode },
       Count,
     ]),
@@ -29,35 +29,35 @@ export const dnsMetrics: readonly MetricFamily<Report>[] = [
   counter(
     'weave_dns_forwarded_total',
     'DNS queries forwarded to upstream resolvers.',
-    ({ WeaveNet: own }) => own?.Dns?.Forwarded,
+    ({ WeaveNet: extras }) => extras?.Dns?.Forwarded,
   ),
-  counter('weave_dns_drops_total', 'DNS queries dropped, by reason.', ({ WeaveNet: own }) =>
-    samplesByLabel('reason', own?.Dns?.Drops),
+  counter('weave_dns_drops_total', 'DNS queries dropped, by reason.', ({ WeaveNet: extras }) =>
+    samplesByLabel('reason', extras?.Dns?.Drops),
   ),
   counter(
     'weave_dns_upstream_failures_total',
     'Failed queries to upstream resolvers, by reason.',
-    ({ WeaveNet: own }) => samplesByLabel('reason', own?.Dns?.UpstreamFailures),
+    ({ WeaveNet: extras }) => samplesByLabel('reason', extras?.Dns?.UpstreamFailures),
   ),
-  counter('weave_dns_events_total', 'DNS name table events, by type.', ({ WeaveNet: own }) =>
-    samplesByLabel('event', own?.Dns?.Events),
+  counter('weave_dns_events_total', 'DNS name table events, by type.', ({ WeaveNet: extras }) =>
+    samplesByLabel('event', extras?.Dns?.Events),
   ),
   gauge(
     'weave_dns_known_entries',
-    'Live DNS entries across all peers.',
-    ({ WeaveNet: own }) => own?.Dns?.LiveEntries,
+    'Number of DNS entries registered by all peers, excluding deleted entries.',
+    ({ WeaveNet: extras }) => extras?.Dns?.LiveEntries,
   ),
   gauge(
     'weave_dns_tombstones',
     'Tombstones for deleted DNS entries.',
-    ({ WeaveNet: own }) => own?.Dns?.Tombstones,
+    ({ WeaveNet: extras }) => extras?.Dns?.Tombstones,
   ),
   [
     'histogram',
     'weave_dns_query_duration_seconds',
     'Time from receiving a DNS query to sending the response.',
-    ({ WeaveNet: own }) => {
-      const dns = own?.Dns;
+    ({ WeaveNet: extras }) => {
+      const dns = extras?.Dns;
       return dns == null ? [] : histogram(dns.DurationBuckets, dns.DurationCounts, dns.DurationSum);
     },
   ],

@@ -49,8 +49,8 @@ import { type PreviousContainerNames, stripPrefixLength, WorkloadNames } from '.
 import { HostsFile } from './write-etc-hosts.js';
 
 /**
- * How long to wait for other hosts before registering this host's name, in case it is already
- * taken.
+ * How long to wait for other hosts to connect before registering this host's DNS name. Their
+ * entries show whether the name is already taken.
  */
 const PEER_SYNC_TIMEOUT_MS = 30_000;
 
@@ -65,7 +65,10 @@ export interface NameServiceOptions {
   readonly engineSockets: readonly string[];
   /** Whether to register this host's nickname as a DNS name. */
   readonly namesHost: boolean;
-  /** The root directory whose `etc/hosts` receives the hosts' names, or null to write no file. */
+  /**
+   * The root of the file system whose `etc/hosts` is updated with overlay host names, or null to
+   * leave /etc/hosts unchanged.
+   */
   readonly hostsRoot: string | null;
 }
 
@@ -83,7 +86,10 @@ export interface NameServiceDeps {
 }
 
 export class NameService implements NamesControl {
-  /** Called after a workload's names have been registered. The attach waits for it to complete. */
+  /**
+   * Called after a workload's DNS names have been registered. The attach operation does not finish
+   * until the returned promise resolves.
+   */
   onNamed: (id: string) => Promise<void> = async () => {};
   readonly #options: NameServiceOptions;
   readonly #deps: NameServiceDeps;
@@ -208,7 +214,7 @@ export class NameService implements NamesControl {
       const nowMs = clock.nowMs();
       if (names.nextTimeout().atMs <= nowMs) names.handleTimeout(nowMs);
     });
-    // Remove any /etc/hosts entries left by a run without `--no-expose`.
+    // With `--no-expose`, remove any /etc/hosts entries that an earlier run added.
     if (this.#hosts === null) this.forgetHosts();
     else {
       this.#endHosts = scheduler.every(500, 'host name registration', () => this.#checkHosts());
@@ -225,8 +231,8 @@ export class NameService implements NamesControl {
   }
 
   /**
-   * Removes the overlay's hosts from /etc/hosts. Used when the router stops for more than a
-   * restart, which makes them unreachable.
+   * Removes the overlay host names from /etc/hosts. Call this when the router is stopping and will
+   * not restart, because those hosts then become unreachable.
    */
   forgetHosts(): void {
     this.#endHosts();
@@ -234,8 +240,8 @@ export class NameService implements NamesControl {
   }
 
   /**
-   * Returns the addresses for this host's DNS name. An address in the allocation range is
-   * preferred, because other hosts can reach it.
+   * Returns the addresses to register under this host's DNS name. An address in the allocation
+   * range is preferred, because other hosts can reach it.
    */
   #ownAddresses(): readonly string[] {
     const { range } = this.#options;
@@ -258,7 +264,8 @@ export class NameService implements NamesControl {
     const exposed = this.#deps.host.exposures().map(({ cidr }) => networkOf(parseCidr(cidr)));
     const hosts = this.hosts;
     const isNamed = hosts.some(({ peer }) => peer === this.#options.localPeer);
-    // Keep the previous run's entries until this host has registered its own name.
+    // Leave the previous run's /etc/hosts entries in place until this host has registered its DNS
+    // name.
     if (exposed.length > 0 && !isNamed) return;
     const reached = hosts.filter(({ address }) =>
       exposed.some((network) => cidrContains(network, parseIp(address))),
@@ -292,8 +299,8 @@ export class NameService implements NamesControl {
 
   /**
    * Returns the DNS server address that workloads should use.
-   * @throws {RequestError} `dns-not-served` if the server is not listening on any address that they
-   *   can reach.
+   * @throws {RequestError} `dns-not-served` if the server is not listening on any address that
+   *   workloads can reach.
    */
   address(): string {
     const address = this.servedAddress();
@@ -338,7 +345,8 @@ export class NameService implements NamesControl {
    */
   addressAndPort(): string {
     const { port, clientPort } = this.#options.config.listen;
-    // Prefer loopback, where neither a firewall nor another DNS server can interfere.
+    // If queries to port 53 are redirected, use the real port on loopback, where neither a firewall
+    // nor another DNS server can interfere.
     return port === clientPort ? this.#withPort(this.address()) : `127.0.0.1:${port}`;
   }
 
@@ -466,7 +474,7 @@ export class NameService implements NamesControl {
   }
 
   #storedNames(): StoredName[] {
-    const { registry: book } = this.#deps.workloads;
+    const { registry: workloadRegistry } = this.#deps.workloads;
     return this.#names.own().map(({ hostname, containerId, type, data }) => {
       const isHost = containerId === EXPOSE_IDENT || containerId === HOST_IDENT;
       return {
@@ -474,7 +482,7 @@ export class NameService implements NamesControl {
         containerId,
         type,
         data,
-        attached: isHost || book.isAttached(containerId),
+        attached: isHost || workloadRegistry.isAttached(containerId),
         isDerivedIpv6: this.#isDerivedIpv6(data),
       };
     });
@@ -502,7 +510,8 @@ export class NameService implements NamesControl {
           ? exposed.includes(record.data)
           : workloads.registry.isAttached(containerId);
       if (attached && !isPresent) continue;
-      // Skip records that no longer match the DNS domain or the IPv6 prefix.
+      // Skip records that are outside the current DNS domain, or that were derived from a previous
+      // IPv6 prefix.
       if (!this.#names.isLocal(hostname) || (isDerivedIpv6 && !this.#isDerivedIpv6(record.data)))
         continue;
       try {
@@ -518,10 +527,11 @@ export class NameService implements NamesControl {
   }
 
   /**
-   * Registers names for workloads that are already attached. They may have been attached while DNS
-   * was disabled, under another domain, or while their engine was unreachable.
-   * @param areContainers Whether to process containers, which requires a reachable engine, instead
-   *   of other workloads.
+   * Registers DNS names for workloads that are already attached. Names may be missing if a workload
+   * was attached while DNS was disabled, while a different domain was configured, or while its
+   * container engine was unreachable.
+   * @param areContainers If true, only containers are processed, which requires a reachable engine.
+   *   If false, only other workloads are processed.
    */
   async #nameWorkloads(areContainers: boolean): Promise<void> {
     const { host, workloads } = this.#deps;
@@ -532,16 +542,17 @@ export class NameService implements NamesControl {
       if (isContainerId(id) !== areContainers || !portName.startsWith(WORKLOAD_PORT_PREFIX))
         continue;
       const spec = workloads.registry.getSpec(id);
-      // Only name the attached addresses. Others on the interface may be floating, such as
-      // keepalived's.
+      // Only register the addresses that Weave Net assigned. Other addresses on the interface may
+      // be floating IPs, for example from keepalived.
       const requested = spec?.cidrs.filter((cidr) => cidrs.includes(cidr));
-      const own = requested === undefined ? cidrs : this.#withDerivedIpv6(requested);
-      await this.#workloads.attached(id, own, spec?.names ?? []);
+      const assignedCidrs = requested === undefined ? cidrs : this.#withDerivedIpv6(requested);
+      await this.#workloads.attached(id, assignedCidrs, spec?.names ?? []);
     }
   }
 
   /**
-   * Refreshes the list of overlay subnets. Reverse lookups for them are never forwarded upstream.
+   * Refreshes the list of overlay subnets. Reverse DNS lookups for these subnets are never
+   * forwarded upstream.
    */
   async #learnNetworks(): Promise<void> {
     const { host } = this.#deps;

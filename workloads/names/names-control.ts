@@ -5,8 +5,8 @@ import type { RecordData } from '../../dns/record-data.js';
 
 export interface AddNameOptions {
   /**
-   * Whether the ID refers to a container. If so, it is expanded to the full ID, and the name is
-   * only added if the container is running.
+   * Whether the ID refers to a container. If so, the ID is expanded to the full container ID, and
+   * the name is only added if the container is running.
    */
   readonly checkAlive: boolean;
 }

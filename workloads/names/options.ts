@@ -20,7 +20,10 @@ import {
 } from '../../core/option-spec.js';
 import { parseGoRegexp } from './go-regexp.js';
 
-/** The maximum TTL is one day, because workload names change more often than that. */
+/**
+ * The upper limit for `--dns-ttl`. A TTL above one day would be too long, because workload
+ * addresses change more often than that.
+ */
 const MAX_DNS_TTL_S = 86_400;
 
 const MAX_TIMEOUT_MS = 60_000;
@@ -29,7 +32,9 @@ const MAX_TIMEOUT_MS = 60_000;
 export interface ContainerNaming {
   /** The container label that holds the name, or null to use the hostname or container name. */
   readonly label: string | null;
-  /** The pattern that `replaceAllGo` replaces with `replacement`. */
+  /**
+   * The regular expression from `--hostname-match`. Its matches are replaced with `replacement`.
+   */
   readonly match: RegExp;
   readonly replacement: string;
 }
@@ -45,8 +50,8 @@ interface DnsAddress {
 }
 
 /**
- * The default listen address. It serves the bridges through a redirect, which leaves port 53 free
- * for the host's own DNS server.
+ * The default listen address of the DNS server. Queries to port 53 on the bridges are redirected to
+ * port 6787, so that port 53 stays free for another DNS server on the host.
  */
 const ON_BRIDGES = { host: null, port: 6787, clientPort: 53 };
 
@@ -99,7 +104,7 @@ export const dnsOptions = {
   'dns-ttl': valueOption(integerInRange(0, MAX_DNS_TTL_S), 'TTL of DNS answers, in seconds', '1'),
   'dns-allow': valueOption(
     listOf('networks like 10.1.0.0/16 or 2001:db8::/64', parseSourceNetwork),
-    "networks allowed to query the DNS server, in addition to this host's own",
+    "networks allowed to query the DNS server, in addition to this host's local networks",
   ),
   'resolv-conf': valueOption(
     absolutePath,
@@ -111,15 +116,18 @@ export const dnsOptions = {
     'timeout for queries to upstream DNS resolvers',
     '5s',
   ),
-  'hostname-from-label': valueOption(anyString, 'container label that holds the host name'),
+  'hostname-from-label': valueOption(
+    anyString,
+    "container label whose value is used as the container's DNS name",
+  ),
   'hostname-match': valueOption(
     checkedString(parseGoRegexp),
-    'regular expression applied to container names',
+    "regular expression that is matched against a container's name to derive its DNS name",
     '(.*)',
   ),
   'hostname-replacement': valueOption(
     anyString,
-    'replacement for --hostname-match that produces the host name',
+    "replacement text for --hostname-match, which produces the container's DNS name",
     '$1',
   ),
 };
@@ -138,7 +146,7 @@ export function buildDnsConfig(values: ParsedOptions<typeof dnsOptions>) {
     upstreamTimeoutMs: values['dns-fallback-timeout'],
     /** The file that lists the upstream resolvers, or null if queries are not forwarded. */
     resolvConfPath: values['resolv-conf'] === '' ? null : values['resolv-conf'],
-    /** The networks allowed to send queries, in addition to this host's own. */
+    /** The networks allowed to send queries, in addition to this host's local networks. */
     allowed: Object.freeze(values['dns-allow'].map(formatCidr)),
     naming: Object.freeze<ContainerNaming>({
       label: label === '' ? null : label,

@@ -1,6 +1,6 @@
 /**
- * Builds the DNS sections of the status report: the fields defined by Weave Net 2, and the version
- * 3 extras.
+ * Builds the DNS sections of the status report. They contain the fields that Weave Net 2 defined
+ * and the fields added in version 3.
  */
 import type { ReportDns, ReportDnsExtras } from '../../api/report.js';
 import { toGoMap } from '../../core/exact-json.js';
@@ -29,8 +29,8 @@ export interface DnsReportInput {
   readonly tombstones: number;
   readonly counters: Readonly<Record<string, number>>;
   /**
-   * The clock offset from a peer, in seconds, that is causing its names to be rejected. Null if
-   * there is no such problem.
+   * The clock skew, in seconds, relative to a peer whose DNS entries are being rejected because of
+   * the skew. Null if no entries are being rejected.
    */
   readonly clockSkewS: number | null;
   readonly server: DnsServerStatus;

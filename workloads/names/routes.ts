@@ -106,8 +106,8 @@ const viewOf = (entry: NameEntry) => ({
 });
 
 /**
- * Builds the deletion filter from both the query string and the form body. Missing a parameter
- * would delete too many records.
+ * Builds the filter for a DELETE request. Both the query string and the form body are read, because
+ * overlooking a parameter would delete too many records.
  */
 function filterOf(request: HttpRequest): NameFilter {
   const { container } = request.params as Path;

@@ -12,7 +12,10 @@ export class VmNames {
     this.#names = names;
   }
 
-  /** Returns the label under which any host has registered the VM, or null if there is none. */
+  /**
+   * Returns the first label of the VM's DNS name as registered by any host, or null if the VM has
+   * no name.
+   */
   labelOf(id: string): string | null {
     for (const { containerId, hostname } of this.#names.table.all()) {
       if (containerId === id) return toDnsLabel(hostname);

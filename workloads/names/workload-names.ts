@@ -1,6 +1,7 @@
 /**
- * Registers the DNS names of workloads, both those given to `weave attach` and the one derived from
- * the container. The workload registry removes all of a workload's names when it exits.
+ * Registers the DNS names of workloads: the names passed to `weave attach`, and the name derived
+ * from the container. The workload registry removes all of a workload's names when the workload
+ * exits.
  * Source: docs/reference/weavedns.md 10.2, 10.3.
  */
 import { type ContainerInfo, isContainerId } from '../../core/containers.js';
@@ -17,7 +18,7 @@ import type { ContainerNaming } from './options.js';
 /** A container's names before it was renamed. */
 export interface PreviousContainerNames {
   readonly container: string;
-  /** The names that were passed to the attach only because of the old container name. */
+  /** The DNS names that were requested because of the old container name. */
   readonly given: readonly string[];
 }
 
@@ -59,8 +60,8 @@ export class WorkloadNames {
     const nameless = twins.withDerivedStrings(book.getSpec(id)?.nameless ?? []);
     const named = cidrs.filter((cidr) => !nameless.includes(cidr));
     for (const hostname of this.#ownNames(container)) {
-      // Remove the name from addresses that are now nameless, in case an earlier attach registered
-      // it.
+      // Remove the name from addresses that should no longer have a DNS name, in case an earlier
+      // attach registered it for them.
       this.#remove({ hostname, containerId: id }, nameless);
     }
     const { domain } = this.#deps.names;

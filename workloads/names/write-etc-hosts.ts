@@ -13,7 +13,7 @@ import { hostRootForNetns, resolveHostPath } from '../../core/io/netns-resolver.
 
 /**
  * Returns the root directory that contains the host's /etc. Returns null if the router runs in a
- * separate network namespace, because /etc/hosts belongs to the initial one.
+ * separate network namespace, because /etc/hosts applies to the host's initial network namespace.
  * @param hostRoot The value of `--host-root`.
  */
 export const findHostsRoot = (hostRoot: string): string | null =>
@@ -28,7 +28,10 @@ function versionOf(path: string): string {
 export class HostsFile {
   readonly #root: string;
   readonly #health: Health;
-  /** The file's version and the lines last written, used to skip redundant writes. */
+  /**
+   * A fingerprint of the file's metadata and of the lines last written. It is used to skip
+   * redundant writes.
+   */
   #written = '';
 
   constructor(root: string, health: Health) {

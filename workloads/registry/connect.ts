@@ -43,14 +43,15 @@ export interface PlannedRoute {
 
 export interface ConnectPlan {
   /**
-   * The workload's namespace, or the host's if a container engine will move the interface later.
+   * The network namespace in which to create the interface. This is the workload's namespace, or
+   * the host's namespace if a container engine will move the interface later.
    */
   readonly netns: NetnsHandle;
   /** The name of the interface inside the workload. */
   readonly interfaceName: string;
   /**
-   * The name of the host end. By default it is derived from the pod's attachment ID or the
-   * namespace's inode.
+   * The name of the host end of the veth pair. By default, it is derived from the pod's attachment
+   * ID or the namespace's inode number.
    */
   readonly portName?: string;
   /**
@@ -71,8 +72,8 @@ export interface ConnectPlan {
   /** Whether to enable hairpin mode, which lets a pod reach itself through a Service. */
   readonly hairpin: boolean;
   /**
-   * The pod's UID or `NAMESPACE/NAME`, which enables port security. Null if the workload is not a
-   * pod.
+   * The pod's UID or `NAMESPACE/NAME`, or null if the workload is not a pod. Port security is only
+   * enabled for pods.
    */
   readonly pod: string | null;
   /** Whether the workload only accepts multicast from its own subnets. */
@@ -103,7 +104,10 @@ export type ConnectorDeps = Pick<HostDeps, 'ip' | 'nft' | 'netns' | 'sysctl' | '
 export class WorkloadConnector {
   readonly #bridge: string;
   readonly #deps: ConnectorDeps;
-  /** Staggers concurrent attaches. BOUNDED by the number of calls in progress. */
+  /**
+   * Lets only one attach start per event loop iteration. BOUNDED by the number of calls in
+   * progress.
+   */
   readonly #attachQueue = new SerialQueue();
 
   constructor(bridge: string, deps: ConnectorDeps) {
@@ -121,8 +125,8 @@ export class WorkloadConnector {
   async attach(
     plan: ConnectPlan,
   ): Promise<WorkloadVeth & { readonly routedElsewhere: readonly Cidr[] }> {
-    // Yield between attaches, because dozens arrive together after a boot and each blocks for
-    // several milliseconds.
+    // Yield to the event loop between attaches. Dozens of requests arrive together after a boot,
+    // and each blocks the loop for several milliseconds.
     await this.#attachQueue.run('', () => new Promise(setImmediate));
     const { log } = this.#deps.env;
     const { netns, interfaceName, alias, routes } = plan;
@@ -134,8 +138,8 @@ export class WorkloadConnector {
       const link = before?.link ?? this.#createdLink(plan);
       const addresses = [...present, ...missing];
       await this.#openPort(plan, { port, link });
-      // Without addresses, leave the interface down. The engine needs to rename it, and then brings
-      // it up itself.
+      // If there are no addresses to add, leave the interface down. The container engine renames
+      // the interface and then brings it up.
       if (plan.addresses.length > 0) await this.#setUp(plan, addresses, missing);
       const routedElsewhere = this.addRoutes(netns, interfaceName, routes);
       return { port, link: { ...link, addresses }, routedElsewhere };
@@ -148,9 +152,10 @@ export class WorkloadConnector {
   }
 
   /**
-   * Returns the workload's existing connection, or null if the interface does not exist or belongs
-   * to something else.
-   * @param alias The port's alias. A pod's interface only matches its own attachment.
+   * Returns the workload's veth pair, or null if the interface does not exist or does not connect
+   * this attachment to the bridge.
+   * @param alias The bridge port's alias. For a pod, only the port of the same CNI attachment
+   *   matches.
    */
   find(netns: NetnsHandle, interfaceName: string, alias: string): WorkloadVeth | null {
     const { ip, netns: namespaces } = this.#deps;
@@ -174,7 +179,8 @@ export class WorkloadConnector {
   addRoutes(netns: NetnsHandle, dev: string, routes: readonly PlannedRoute[]): readonly Cidr[] {
     const { ip } = this.#deps;
     const elsewhere: Cidr[] = [];
-    // Re-reading the table for each route is cheap, because most workloads have only one.
+    // Rereading the routing table for each route is cheap, because most workloads need only one
+    // route.
     for (const { destination, gateway } of routes) {
       const text = formatCidr(destination);
       const same = ip
@@ -203,10 +209,13 @@ export class WorkloadConnector {
       const same = ip
         .routes(netns, ipFamily(destination.address))
         .filter((route) => formatCidr(route.destination) === text && route.device !== '');
-      const own = same.find((route) => route.device === dev && route.gateway === before);
-      if (gateway === own?.gateway || (own === undefined && same.length > 0)) continue;
+      const managedRoute = same.find((route) => route.device === dev && route.gateway === before);
+      if (gateway === managedRoute?.gateway || (managedRoute === undefined && same.length > 0))
+        continue;
       ip.change(netns, [
-        ...(own === undefined ? [] : [{ deleteRoute: destination, gateway: own.gateway, dev }]),
+        ...(managedRoute === undefined
+          ? []
+          : [{ deleteRoute: destination, gateway: managedRoute.gateway, dev }]),
         ...(gateway === null ? [] : [{ addRoute: destination, gateway: parseIp(gateway), dev }]),
       ]);
     }
@@ -247,14 +256,15 @@ export class WorkloadConnector {
     removed: readonly Cidr[],
   ): Promise<void> {
     const { ip, nft, sysctl, twins } = this.#deps;
-    // Self-assigned IPv6 addresses do not count, so they do not keep the interface alive.
+    // Delete the interface once no assigned address remains. IPv6 addresses that were configured
+    // automatically do not count.
     if (twins.withoutDerived(rest).length === 0) {
       await this.detach(port);
       if (guardsMulticast) nft.removeChain(netns, NFT_TABLE, multicastGuardChainName(dev));
       return;
     }
-    // Interfaces created by Weave Net 2 lack promote_secondaries, so deleting one address could
-    // delete others.
+    // Enable promote_secondaries first, because Weave Net 2 did not set it. Without it, deleting a
+    // primary address also deletes the other addresses in its subnet.
     sysctl.writeAll(netns, neighbourSysctls(dev));
     ip.change(
       netns,
@@ -324,7 +334,8 @@ export class WorkloadConnector {
         409,
       );
     }
-    // The pair already exists, but its inner end was renamed. Replace it.
+    // The veth pair already exists, but the end inside the workload has been renamed. Recreate the
+    // pair.
     if (former !== null) await ip.remove(former.index);
     return add();
   }
@@ -376,7 +387,8 @@ export class WorkloadConnector {
     try {
       await namespaces.announce(netns, dev);
     } catch (error) {
-      // This is not fatal, because neighbours will eventually refresh their ARP entries.
+      // A failed gratuitous ARP is not fatal, because neighbours eventually refresh their ARP
+      // entries anyway.
       const fields = { addresses: addresses.map(formatCidr).join(' '), error: errorText(error) };
       log.warn('failed to announce workload addresses', fields);
     }
@@ -389,8 +401,8 @@ const portNameFor = (alias: string, netns: NetnsHandle): string =>
   isPodAlias(alias) ? podPortName(alias) : workloadPortName(netns.inode);
 
 /**
- * Returns whether the port belongs to the attachment with this alias. A pod's interface is
- * exclusive, whereas other attachments share one.
+ * Returns whether the bridge port belongs to the attachment with this alias. Each CNI attachment
+ * has a dedicated port, whereas all other attachments of a workload share one port.
  */
 const ownsPort = (alias: string, port: LinkState): boolean =>
   isPodAlias(alias) ? port.name === podPortName(alias) : !isPodAlias(port.alias);

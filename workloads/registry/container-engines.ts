@@ -34,14 +34,18 @@ export function createContainerEngines(
 }
 
 /**
- * Extracts ID and name pairs from a container list. Names with an inner slash are link aliases, and
- * are skipped.
+ * Extracts the ID and name of each container from a container list. Names with a slash after the
+ * first character are Docker link aliases, and are skipped.
  */
 function namesOf(list: unknown): [string, string][] {
   if (!Array.isArray(list)) return [];
   return (list as { Id?: unknown; Names?: unknown }[]).flatMap(({ Id: id, Names: names }) => {
-    const own = Array.isArray(names) ? names.find((name) => /^\/?[^/]+$/.test(String(name))) : null;
-    return typeof id === 'string' && own != null ? [[id, String(own).replace(/^\//, '')]] : [];
+    const containerName = Array.isArray(names)
+      ? names.find((name) => /^\/?[^/]+$/.test(String(name)))
+      : null;
+    return typeof id === 'string' && containerName != null
+      ? [[id, String(containerName).replace(/^\//, '')]]
+      : [];
   });
 }
 

@@ -16,8 +16,8 @@ const FIRST_DELAY_MS = 1000;
 const DELAY_GROWTH = 1.5;
 const MAX_DELAY_MS = 20_000;
 /**
- * The maximum backoff while an engine is stopped. It is short because containers that start with
- * the engine are waiting for their addresses.
+ * The maximum reconnection backoff while a container engine is stopped. It is short because
+ * containers that start together with the engine have no addresses until the router reconnects.
  */
 const MAX_STOPPED_MS = 5_000;
 
@@ -114,8 +114,8 @@ class Engine {
   }
 
   /**
-   * Returns whether the engine exists on this host. A stopped engine may remove its socket, but its
-   * containers still exist.
+   * Returns whether the engine is installed on this host. An engine that was reachable earlier
+   * still counts, because a stopped engine may remove its socket while its containers still exist.
    */
   isPresent(): boolean {
     return this.#wasConnected || existsSync(this.socketPath);
@@ -129,8 +129,8 @@ class Engine {
   }
 
   async #connect(run: number): Promise<void> {
-    // The check can fail if the host is out of file descriptors or processes. Treat the engine as
-    // down and retry.
+    // `#isUp` can fail if the host has run out of file descriptors or processes. In that case,
+    // treat the engine as down and retry later.
     const isUp = await this.#isUp(this.socketPath).catch(() => false);
     if (run !== this.#run) return;
     if (!isUp) {

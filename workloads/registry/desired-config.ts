@@ -1,6 +1,7 @@
 /**
- * Computes a workload's desired routes and resolver from its registry entry and the host's current
- * state. reconciler.ts applies the result on attach and whenever either input changes.
+ * Computes a workload's desired routes and DNS settings from its registry entry and the host's
+ * current state. reconciler.ts applies the result when the workload is attached, and whenever the
+ * entry or the host's state changes.
  */
 import type { ResolverConfig } from '../../core/io/netns-resolver.js';
 import { type Cidr, cidrContains, type Ip, ipFamily, parseCidr } from '../../core/ip.js';
@@ -8,8 +9,8 @@ import type { GatewayRoute, StoredWorkload } from './workload-registry.js';
 
 export interface HostGatewayState {
   /**
-   * The host's overlay addresses in the order in which they were exposed, each followed by its
-   * derived IPv6 address.
+   * The host's overlay addresses, in the order in which they were added to the bridge. Each IPv4
+   * address is followed by its derived IPv6 address.
    */
   readonly addresses: readonly Cidr[];
   readonly forwardsIpv6: boolean;
@@ -41,11 +42,13 @@ export function desiredNetworkConfig(
     // Without IPv6 forwarding, an IPv6 route would only make applications wait before falling back
     // to IPv4.
     if (family === 6 && hasIpv4 && !forwardsIpv6) return null;
-    // The host and the workload must each be in the other's subnet, because their prefix lengths
-    // may differ.
-    const isOnLink = (own: Cidr): boolean =>
-      ipFamily(own.address) === family &&
-      cidrs.some((cidr) => cidrContains(own, cidr.address) && cidrContains(cidr, own.address));
+    // The host and the workload may have different prefix lengths, so check that each address is in
+    // the other's subnet.
+    const isOnLink = (hostCidr: Cidr): boolean =>
+      ipFamily(hostCidr.address) === family &&
+      cidrs.some(
+        (cidr) => cidrContains(hostCidr, cidr.address) && cidrContains(cidr, hostCidr.address),
+      );
     return addresses.find(isOnLink)?.address ?? null;
   };
   const wanted = routes.map(({ destination }) => ({

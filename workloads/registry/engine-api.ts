@@ -7,8 +7,8 @@ import { errorText, WeaveError } from '../../core/errors.js';
 
 const TIMEOUT_MS = 5000;
 /**
- * The maximum response size. An inspection is tens of kilobytes, and a list is a few kilobytes per
- * container.
+ * The maximum size of a response from the engine. Inspecting a container returns tens of kilobytes,
+ * and listing containers returns a few kilobytes per container.
  */
 const MAX_RESPONSE_BYTES = 64 * 1024 * 1024;
 /** The maximum event size. An event is a few hundred bytes plus the container's labels. */
@@ -40,7 +40,7 @@ export interface EngineRequest {
 }
 
 export interface ContainerEventHandlers {
-  /** Called once the stream is open. All later events will be delivered. */
+  /** Called when the event stream has opened. No event is missed from then on. */
   readonly onOpen: () => void;
   readonly onEvent: (event: ContainerEvent) => void;
   /** Called once when the stream ends. No other handler is called afterwards. */

@@ -16,15 +16,15 @@ const SYSTEMCTL_TIMEOUT_MS = 2_000;
 /** The PID of dockerd when it was last found. */
 let lastPid = '';
 /**
- * The most recently allocated PID at the last scan that found no dockerd. The scan is skipped until
- * this changes.
+ * The newest PID on the host at the time of the last /proc scan that found no dockerd. No further
+ * scan is needed until a new process starts.
  */
 let newestWithout = '';
 
 /**
- * Returns whether connecting to the socket is safe, meaning that it exists and will not start
- * Docker.
- * @param root The root of the host's file system, which tests override.
+ * Returns whether the engine's socket exists and can be connected to without starting Docker
+ * through socket activation.
+ * @param root The root of the host's file system. Only tests override it.
  */
 export function isEngineAwake(socketPath: string, root = ''): boolean {
   const path = join(root, socketPath);
@@ -32,8 +32,8 @@ export function isEngineAwake(socketPath: string, root = ''): boolean {
 }
 
 /**
- * Like `isEngineAwake`, but also returns false while Docker is shutting down, when a pending
- * connection would restart it.
+ * Like `isEngineAwake`, but also returns false while Docker is shutting down. A connection attempt
+ * at that point would make systemd restart Docker.
  */
 export async function isEngineUp(socketPath: string): Promise<boolean> {
   if (!isEngineAwake(socketPath)) return false;
@@ -61,8 +61,8 @@ function hasDockerProcess(root: string): boolean {
 }
 
 /**
- * Returns the most recently allocated PID. Threads count too, so a newly started engine always
- * changes it. Source: proc(5).
+ * Returns the most recently allocated PID. The value changes whenever a process or thread is
+ * created, so it always changes when an engine starts. Source: proc(5).
  */
 function newestPid(root: string): string {
   try {

@@ -1,7 +1,7 @@
 /**
  * Reconciles each workload's gateways, DNS server and IPv6 addresses with the desired
- * configuration, which is derived from the registry and the host's current state. Existing
- * workloads therefore end up configured like new ones.
+ * configuration. That configuration is derived from the registry and the host's current state, so
+ * existing workloads end up configured in the same way as new workloads.
  *
  *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
@@ -37,8 +37,8 @@ export interface ReconcilerDeps {
   readonly connector: Pick<WorkloadConnector, 'find' | 'moveRoutes' | 'syncDerivedIpv6'>;
   readonly twins: Ipv6Mapping;
   /**
-   * The allocation range, in which this host can get a gateway address for any workload. Null if
-   * IPAM is disabled.
+   * The allocation range, or null if IPAM is disabled. For any workload in this range, the host can
+   * allocate itself a gateway address.
    */
   readonly range: Cidr | null;
   /**
@@ -63,11 +63,15 @@ export class WorkloadReconciler {
   readonly #deps: ReconcilerDeps;
   readonly #queue = new SerialQueue();
   /**
-   * The fingerprint last applied to each workload in this run. BOUNDED by the number of workloads.
+   * The fingerprint of the configuration last applied to each workload during this run. BOUNDED by
+   * the number of workloads.
    */
   #done = new Map<string, string>();
 
-  /** The workloads that failed in the last check. BOUNDED by the number of workloads. */
+  /**
+   * The workloads that could not be configured during the last reconciliation. BOUNDED by the
+   * number of workloads.
+   */
   #failed: ReadonlySet<string> = new Set();
 
   constructor(deps: ReconcilerDeps) {
@@ -80,8 +84,8 @@ export class WorkloadReconciler {
   }
 
   /**
-   * Returns the host address that is, or would be, the workload's gateway. Returns null if there is
-   * none.
+   * Returns the address of this host that the workload can use as its gateway, or null if the host
+   * has no address in the workload's subnet.
    */
   gatewayOf(id: string): string | null {
     const entry = this.#deps.workloads.registry.attached().find((one) => one.id === id);
@@ -126,8 +130,8 @@ export class WorkloadReconciler {
         );
       }
     }
-    // Only report repeated failures, because a single one may be caused by a workload that is
-    // exiting.
+    // Only report a workload that fails twice in a row. A single failure may just mean that the
+    // workload is exiting.
     const lasting = [...errors].filter(([id]) => this.#failed.has(id)).map(([, text]) => text);
     this.#failed = new Set(errors.keys());
     health.set('workload configuration', lasting);
@@ -154,8 +158,8 @@ export class WorkloadReconciler {
   }
 
   /**
-   * Converts automatic host addresses that workloads use as a gateway into regular, masqueraded
-   * exposures.
+   * Enables masquerading for automatically assigned host addresses that workloads use as a gateway.
+   * Those addresses are then treated as if the user had exposed them.
    */
   async #promoteGateways(all: readonly Pick<DesiredState, 'wanted'>[]): Promise<void> {
     const { host, twins } = this.#deps;
@@ -177,7 +181,8 @@ export class WorkloadReconciler {
       const isPod = id.startsWith(ATTACHMENT_PREFIX);
       const found = connector.find(netns, dev, isPod ? id : '');
       if (found?.port.name !== port) return;
-      // Pods cannot change their addresses, and Docker networks assign their own.
+      // Skip pods, whose addresses cannot change, and containers on Docker networks, whose
+      // addresses Docker assigns.
       if (!isPod && spec !== null) {
         await connector.syncDerivedIpv6(netns, found, spec.cidrs.map(parseCidr));
       }
@@ -206,8 +211,8 @@ export class WorkloadReconciler {
 }
 
 /**
- * Returns the warning for a workload that has no gateway. The suggested subnet is that of its first
- * address.
+ * Returns the warning for a workload that has no gateway. The warning names the subnet of the
+ * workload's first address.
  */
 export function missingGatewayWarning(workloadName: string, [first]: readonly string[]): string {
   const network = first === undefined ? 'its subnet' : formatCidr(networkOf(parseCidr(first)));

@@ -28,14 +28,17 @@ import {
 import type { WorkloadStore } from './workload-store.js';
 
 /**
- * The interval between full checks. They also detect the exit of workloads without a port, for
- * which there is no event.
+ * The interval between checks of all workloads. These checks also detect the exit of a workload
+ * without a bridge port, which generates no event.
  */
 const FULL_CHECK_INTERVAL_MS = 5000;
 
 /** Receives notifications about bridge ports and containers. */
 export interface WorkloadListener {
-  /** Called when a port joins or leaves the bridge. If it rejects, it is retried a second later. */
+  /**
+   * Called when a port is added to or removed from the bridge. If the promise rejects, the call is
+   * retried a second later.
+   */
   handlePortsChanged?(): Promise<void>;
   /** Called when an engine reports a container event, such as a start, exit or rename. */
   handleContainer?(event: ContainerEvent): void;
@@ -88,7 +91,7 @@ export class WorkloadRegistryRunner {
   readonly #containers: ContainerWatch;
   #endChecks: () => void = () => {};
   #executors: Partial<RegistryActionHandlers> = {};
-  /** BOUNDED by the number of services in the router. */
+  /** The registered listeners. BOUNDED by the number of services in the router. */
   readonly #listeners: WorkloadListener[] = [];
   /**
    * The reattachments in progress, by container ID. BOUNDED by the number of containers that start
@@ -98,7 +101,10 @@ export class WorkloadRegistryRunner {
   #ports: string;
   #lastCheckMs = 0;
 
-  /** Construct the runner before other services list the workloads, so that no change is missed. */
+  /**
+   * Creates the runner. Do this before other services list the workloads, so that no change is
+   * missed.
+   */
   constructor(
     { bridge, engineSockets }: WorkloadRegistryRunnerOptions,
     deps: WorkloadRegistryRunnerDeps,
@@ -146,9 +152,9 @@ export class WorkloadRegistryRunner {
    * exist.
    * @param holders The IDs of the workloads that own addresses, mapped to their ports.
    */
-  async begin(holders: ReadonlyMap<string, string | null> = new Map()): Promise<void> {
+  async begin(addressOwners: ReadonlyMap<string, string | null> = new Map()): Promise<void> {
     const interfaces = await this.#deps.host.interfaceNames();
-    this.#drive((nowMs) => this.#registry.begin(holders, interfaces, nowMs));
+    this.#drive((nowMs) => this.#registry.begin(addressOwners, interfaces, nowMs));
   }
 
   /** Starts watching ports and engines. Call this after all listeners have subscribed. */
@@ -173,15 +179,17 @@ export class WorkloadRegistryRunner {
   }
 
   /**
-   * Resolves a target to a workload. A workload can be named in several ways, so the ID that
-   * already owns its addresses takes precedence.
+   * Resolves a target to a workload. Different targets can refer to the same workload. If the
+   * workload already has addresses, the ID that they are allocated to is returned.
    * @throws {RequestError} If the target is not a workload.
    */
   async identify(target: string): Promise<WorkloadIdentity & { readonly id: string }> {
     const found = await this.#deps.weaveAttach.identify(target);
     const { addresses } = this.#executors;
-    const holders = found.addresses.map(({ address }) => addresses?.holderOf(address) ?? null);
-    const first = holders.find((holder) => holder !== null && holder !== EXPOSE_IDENT);
+    const addressOwners = found.addresses.map(
+      ({ address }) => addresses?.holderOf(address) ?? null,
+    );
+    const first = addressOwners.find((owner) => owner !== null && owner !== EXPOSE_IDENT);
     return { ...found, id: first ?? found.ident };
   }
 
@@ -190,7 +198,7 @@ export class WorkloadRegistryRunner {
     this.#drive(() => this.#registry.expect(id, port));
   }
 
-  /** Merges `spec` into the workload's attach spec. */
+  /** Merges `spec` into the workload's stored attachment settings. */
   addSpec(id: string, spec: AttachSpec): void {
     this.#drive(() => this.#registry.addSpec(id, spec));
   }
@@ -281,8 +289,8 @@ export class WorkloadRegistryRunner {
     switch (action.type) {
       case 'ended':
         names?.remove({ containerId: action.id });
-        // Only the runtime cancels a pod's pending requests, because it may already be adding the
-        // pod again.
+        // Don't cancel a pod's pending address requests, because the runtime may already be
+        // recreating the pod. The runtime cancels its requests itself.
         if (!action.id.startsWith(ATTACHMENT_PREFIX)) addresses?.cancelRequestsFor(action.id);
         return;
       case 'release-addresses':

@@ -1,6 +1,7 @@
 /**
- * The interface-level part of `weave attach`. It resolves a target to a network namespace and
- * configures the `ethwe` interface in it. Source: docs/reference/host-network.md 4.
+ * Implements the network interface operations of `weave attach`: resolves a target to a network
+ * namespace, and configures the `ethwe` interface in that namespace. Source:
+ * docs/reference/host-network.md 4.
  */
 import { RequestError } from '../../core/errors.js';
 import { hasCidr, MULTICAST_NETWORK, parseHostCidr } from '../../core/host-cidr.js';
@@ -14,7 +15,7 @@ import { identifyTarget, openTarget } from './workload-target.js';
 export interface WorkloadIdentity {
   /** The ID under which the workload's addresses are allocated. */
   readonly ident: string;
-  /** The name of the host end of its veth pair, which may not exist yet. */
+  /** The name of the host end of the workload's veth pair. The pair may not exist yet. */
   readonly portName: string;
   /**
    * The interface's current addresses, excluding IPv6 addresses derived from a listed IPv4 address.
@@ -27,8 +28,8 @@ export interface WorkloadIdentity {
 const MULTICAST_ROUTE = { destination: parseCidr(MULTICAST_NETWORK), gateway: null };
 
 /**
- * Attaches and detaches workloads by target. Every method throws `RequestError` if the target is
- * not a workload.
+ * Attaches and detaches workloads. Each workload is specified by a target: a network namespace, a
+ * PID or a container. Every method throws `RequestError` if the target is not a workload.
  */
 export class WeaveAttach {
   readonly #connector: WorkloadConnector;
@@ -82,9 +83,9 @@ export class WeaveAttach {
         mtu: null,
         pod: null,
         guardsMulticast: true,
-        // Only pods need hairpin mode, to reach themselves through a Service. Other workloads would
-        // receive their own broadcasts, which would corrupt the forwarding database of any bridge
-        // inside them.
+        // Only pods need hairpin mode, so that they can reach themselves through a Service. Other
+        // workloads would receive their own broadcasts, and a bridge inside the workload would then
+        // learn MAC addresses on the wrong port.
         hairpin: false,
       });
       if (routedElsewhere.length > 0) {

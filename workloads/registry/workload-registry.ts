@@ -19,18 +19,24 @@ import type { ContainerEvent } from './engine-api.js';
 /** How a workload was attached. A container is reattached in the same way each time it starts. */
 export interface AttachSpec {
   /**
-   * The addresses in CIDR notation, or `net:CIDR` or `net:default` for one that has not been
-   * allocated yet.
+   * The workload's addresses in CIDR notation. An address that has not been allocated yet is given
+   * as `net:CIDR` or `net:default`.
    */
   readonly cidrs: readonly string[];
-  /** Whether the user chose the addresses, in which case they must not be replaced with others. */
+  /**
+   * Whether the user specified the exact addresses. If so, the workload must not be given different
+   * addresses when it restarts.
+   */
   readonly isExact: boolean;
   readonly multicastRoute: boolean;
   /** Whether the addresses are intentionally shared with other workloads. */
   readonly anycast: boolean;
   /** The DNS names given with `--name`. */
   readonly names: readonly string[];
-  /** The subset of `cidrs` that gets no DNS name, not even the container's own. */
+  /**
+   * The addresses in `cidrs` for which no DNS name is registered, including the name derived from
+   * the container.
+   */
   readonly nameless: readonly string[];
   /** The entries to restore in /etc/hosts, which the engine regenerates on every start. */
   readonly hosts: EtcHostsSpec | null;
@@ -49,18 +55,18 @@ export const EMPTY_ATTACH_SPEC: AttachSpec = {
 /** A workload's route through this host. The reconciler chooses the gateway. */
 export interface GatewayRoute {
   readonly destination: string;
-  /** This host's address, or null if the host has none in the workload's subnet. */
+  /** This host's address in the workload's subnet, or null if the host has no address there. */
   readonly gateway: string | null;
 }
 
 /** The stored form of a registry entry. */
 export interface StoredWorkload {
   /**
-   * The ID under which its addresses are allocated, such as a full container ID or a namespace
-   * name.
+   * The ID under which the workload's addresses are allocated, such as a full container ID or a
+   * namespace name.
    */
   readonly id: string;
-  /** The name of the host end of its veth pair, or null if unknown. */
+  /** The name of the host end of the workload's veth pair, or null if unknown. */
   readonly port: string | null;
   /**
    * The socket of the container's engine, or null if unknown. Only that engine can confirm the
@@ -110,15 +116,19 @@ interface Entry {
   /** The time at which the workload exited. */
   endedAtMs: number;
   /**
-   * The time before which an existing port is not taken as evidence that the workload is running.
+   * The time until which the workload's bridge port is ignored when deciding whether the workload
+   * is running. A port can briefly outlive its container.
    */
   portCountsAtMs: number;
   /** Whether the workload appeared to have exited at the last check. */
   isDoubtful: boolean;
-  /** Whether `weave detach` removed all of its addresses and it has not restarted since. */
+  /**
+   * Whether `weave detach` has removed all of the workload's addresses and the workload has not
+   * restarted since.
+   */
   isDetached: boolean;
   attaching: 'no' | 'as-before' | 'anew';
-  /** The addresses in the attach spec when the current attach began. */
+  /** The addresses that were requested when the current attach operation began. */
   requested: readonly string[];
   /** Whether the container restarted again during the current attach. */
   needsReattach: boolean;
@@ -130,21 +140,21 @@ interface Entry {
 /** How long an exited workload keeps its addresses, in case it restarts. */
 const GRACE_PERIOD_MS = 30_000;
 /**
- * How long a port may outlive its container. The kernel removes a namespace a few seconds after its
- * last process exits. A port that remains longer is shared with other containers, so its addresses
- * stay allocated.
+ * How long a bridge port may outlive its container. The kernel removes a network namespace a few
+ * seconds after its last process exits. If the port remains for longer, other containers share the
+ * namespace, so the addresses stay allocated.
  */
 const SHARED_AFTER_MS = 10_000;
 const RETRY_MS = 15_000;
 
 /**
- * Attach errors that need no warning, because the container has exited again or the router will
- * retry once it is ready.
+ * Codes of attach errors that do not raise a warning. They mean that the container has exited
+ * again, or that the router is still starting and will retry.
  */
 const SILENT_ERRORS = new Set(['container-not-running', 'target-not-found', 'router-starting']);
 const ADDRESS_TAKEN_ERRORS = new Set([
   ...['ipam-not-free', 'ipam-address-in-use', 'ipam-owned-by-peer'],
-  // Detected by an ARP probe rather than by the allocator.
+  // This error comes from an ARP probe rather than from the allocator.
   'address-in-use',
 ]);
 
@@ -221,23 +231,25 @@ export class WorkloadRegistry {
   }
 
   /**
-   * Initialises the registry at startup, and releases workloads that exited while the router was
-   * down.
-   * @param holders The IDs of the workloads that own addresses, mapped to their ports.
+   * Initialises the registry at startup, and releases the addresses of workloads that exited while
+   * the router was down.
+   * @param addressOwners The bridge port of each workload that owns addresses, keyed by workload
+   *   ID.
    * @param interfaces The names of the host's interfaces.
    */
   begin(
-    holders: ReadonlyMap<string, string | null>,
+    addressOwners: ReadonlyMap<string, string | null>,
     interfaces: ReadonlySet<string>,
     nowMs: number,
   ): void {
-    for (const [id, port] of holders) this.expect(id, port ?? undefined);
+    for (const [id, port] of addressOwners) this.expect(id, port ?? undefined);
     for (const entry of [...this.#entries.values()]) {
       const hasPort = entry.port !== null && interfaces.has(entry.port);
-      // Forget a missing port. The container may have restarted, and its engine may not be
-      // reachable yet.
+      // If the port no longer exists, clear it instead of assuming that the workload has exited.
+      // The container may have restarted while its engine is not reachable yet.
       if (!hasPort) entry.port = null;
-      if (hasPort || (holders.has(entry.id) && this.mayRun(entry.id))) entry.state = 'running';
+      if (hasPort || (addressOwners.has(entry.id) && this.mayRun(entry.id)))
+        entry.state = 'running';
       else this.#release(entry);
     }
     this.#retryMissing(nowMs);
@@ -250,7 +262,8 @@ export class WorkloadRegistry {
   expect(id: string, port?: string | null | undefined): void {
     const entry = this.#getOrCreate(id);
     if (port !== undefined && port !== entry.port) {
-      // Port names are derived from namespace inode numbers, which the kernel reuses immediately.
+      // Remove the port from any other workload's entry. Port names are derived from namespace
+      // inode numbers, and the kernel reuses those immediately.
       for (const other of this.#entries.values()) if (other.port === port) other.port = null;
       entry.port = port;
       this.#actions.push({ type: 'save' });
@@ -355,18 +368,18 @@ export class WorkloadRegistry {
       if (entry.engine === null) this.#actions.push({ type: 'save' });
       entry.engine ??= this.#view.engineOf(id);
       const state = this.#containerState(id);
-      const own = present.get(entry.port ?? '');
-      // The container's port still exists, so it must belong to an engine that is currently
-      // unreachable.
-      if (state === 'gone' && entry.engine === null && own !== undefined) continue;
+      const presentCidrs = present.get(entry.port ?? '');
+      // No reachable engine knows the container, but its port still exists. It must therefore
+      // belong to an engine that is currently unreachable.
+      if (state === 'gone' && entry.engine === null && presentCidrs !== undefined) continue;
       if (state === 'gone') this.handleContainer({ kind: 'destroyed', id }, nowMs);
       if (state === 'stopped' && entry.state === 'running') {
         this.handleContainer({ kind: 'died', id }, nowMs);
       }
       if (state !== 'running' || spec === null || entry.attaching !== 'no') continue;
-      // Reattach the container if an address is missing, because another workload could take that
-      // address.
-      if (spec.cidrs.every((cidr) => own?.includes(cidr))) continue;
+      // Reattach the container if any of its addresses is missing, before another workload takes
+      // that address.
+      if (spec.cidrs.every((cidr) => presentCidrs?.includes(cidr))) continue;
       entry.state = 'running';
       this.#attach(entry);
     }
@@ -404,14 +417,16 @@ export class WorkloadRegistry {
   }
 
   /**
-   * Handles a failed `attach` action. The attach spec is kept, because a later retry may succeed.
+   * Handles a failed `attach` action. The workload's attachment settings are kept, because a later
+   * retry may succeed.
    */
   handleRefused(id: string, { code, text }: { code: string; text: string }, nowMs: number): void {
     const entry = this.#entries.get(id);
     if (entry === undefined) return;
     const isReplaceable = entry.spec?.isExact === false && entry.attaching === 'as-before';
     if (isReplaceable && ADDRESS_TAKEN_ERRORS.has(code)) {
-      // Its old addresses were reallocated while it was stopped, so request new ones.
+      // The container's previous addresses were reallocated while it was stopped, so request new
+      // addresses.
       entry.attaching = 'anew';
       this.#requestAttach(entry);
       return;
@@ -432,8 +447,8 @@ export class WorkloadRegistry {
   }
 
   /**
-   * Returns whether the container's engine is known. Without one, neither a restart nor a removal
-   * would be reported.
+   * Returns whether the container's engine is known. If it is not, no event will report the
+   * container's restart or removal.
    */
   #hasEngine(entry: Entry): boolean {
     entry.engine ??= this.#view.engineOf(entry.id);
@@ -471,10 +486,11 @@ export class WorkloadRegistry {
     const { id, port } = entry;
     if (port === null) return this.mayRun(id);
     if (interfaces.has(port)) return true;
-    // Without its port, a workload only counts as running if its engine confirms it.
+    // The bridge port is gone, so the workload only counts as running if its container engine says
+    // that it is.
     if (!isContainerId(id) || this.#containerState(id) !== 'running') return false;
-    // Forget the port, so that the container still counts as running if its engine stops
-    // responding.
+    // Clear the stale port name. Otherwise the container would count as exited if its engine
+    // stopped responding.
     entry.port = null;
     return true;
   }
@@ -484,7 +500,8 @@ export class WorkloadRegistry {
     entry.isDoubtful = !isRunning;
     if (isRunning) entry.state = 'running';
     if (isRunning || entry.state === 'resting') return;
-    // Without a port, wait for a second check, because the start event may be delayed.
+    // If the workload has no bridge port, wait for a second check before treating it as exited,
+    // because the engine's start event may be delayed.
     if (entry.port === null && !wasDoubtful) return;
     entry.state = 'resting';
     entry.endedAtMs = nowMs;
@@ -493,7 +510,8 @@ export class WorkloadRegistry {
 
   #release(entry: Entry): void {
     const { id, isDetached } = entry;
-    // Only containers keep their spec. A new namespace with the same name is a different workload.
+    // Only containers keep their attachment settings after exiting. A new network namespace with
+    // the same name is a different workload.
     const spec = isContainerId(id) ? entry.spec : null;
     entry.state = 'stopped';
     entry.port = null;

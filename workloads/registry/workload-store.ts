@@ -40,8 +40,8 @@ const name = z.object({
   type: z.enum(RECORD_TYPES),
   data: z.string(),
   /**
-   * Whether the name belongs to an interface on the bridge. If so, it is dropped at startup when
-   * that interface is gone.
+   * Whether the DNS name belongs to an interface on the bridge. If so, the name is dropped at
+   * startup if the interface no longer exists.
    */
   attached: z.boolean(),
   /** Whether the data is an IPv6 address derived from an IPv4 address. */
@@ -62,27 +62,30 @@ type ReadonlyParts<State> = { readonly [Part in keyof State]: Readonly<State[Par
 export type StoredWorkloads = ReadonlyParts<Omit<Content, 'peer'>>;
 
 /**
- * The top-level keys that another feature has in the file. A section is validated and written back
- * even while its feature is disabled, so the feature finds its data when it is enabled again.
+ * Describes the top-level keys of `workloads.json` that belong to another feature. The keys are
+ * validated and preserved even while that feature is disabled, so its data is still there when it
+ * is enabled again.
  */
 export interface StoreSection<State extends object = object> {
   readonly schema: z.ZodType<State> & Pick<z.ZodObject, 'shape'>;
   /** The values to use if there is no file. */
   readonly empty: State;
-  /** Returns the addresses, in CIDR notation, that the feature has lent to a container engine. */
+  /** Returns the addresses, in CIDR notation, that the feature has leased to a container engine. */
   leasedAddresses?(state: State): readonly string[];
 }
 
-/** A feature's view of its own section. */
+/** Gives a feature access to its section of `workloads.json`. */
 export interface SectionStore<State> extends Pick<WorkloadStore, 'touch' | 'saved' | 'flush'> {
   /** The content of the section when the router started. */
   readonly loaded: ReadonlyParts<State>;
-  /** Registers the function that supplies the current value of a key for each write. */
+  /**
+   * Registers a callback that supplies the current value of a key each time the file is written.
+   */
   keep<Part extends keyof State>(part: Part, current: () => Readonly<State[Part]>): void;
 }
 
 export interface WorkloadStoreOptions {
-  /** The value of `--db-prefix`, to which `workloads.json` is appended. */
+  /** The value of `--db-prefix`. The file name `workloads.json` is appended to this prefix. */
   readonly dbPrefix: string;
   readonly localPeer: PeerName;
   /** The sections of all other features, including disabled ones. */
@@ -95,7 +98,8 @@ export class WorkloadStore {
   readonly #file: DurableFile<Content>;
   readonly #save: DelayedSave;
   /**
-   * The functions that supply each key's current value. A key without one keeps its loaded value.
+   * The callbacks that supply the current value of each key. A key without a callback keeps the
+   * value that was loaded at startup.
    */
   readonly #providers = new Map<PropertyKey, () => unknown>();
   readonly #sections: readonly StoreSection[];
@@ -123,25 +127,31 @@ export class WorkloadStore {
     const { peer, ...stored } = this.#file.load() ?? empty;
     this.loaded = stored;
     if (peer === localPeer || stored.names.length === 0) return;
-    // Either this host is a clone, or its peer name has changed.
+    // The stored peer name differs, so either this host is a clone or its peer name has changed.
     const text = 'stored DNS names belong to a different peer name; discarding them';
     log.warn(text, { file: path, kept: copyAside(path, 'other-peer') });
     this.loaded = { ...stored, names: [] };
     this.touch();
   }
 
-  /** Registers the function that supplies the current value of a key for each write. */
+  /**
+   * Registers a callback that supplies the current value of a key each time the file is written.
+   */
   keep<Part extends keyof StoredWorkloads>(part: Part, current: () => StoredWorkloads[Part]): void {
     this.#providers.set(part, current);
   }
 
-  /** Returns the view of a section that was passed to the constructor. */
+  /**
+   * Returns an accessor for one section of the file. The section must have been passed to the
+   * constructor.
+   */
   section<State extends object>(section: StoreSection<State>): SectionStore<State> {
     if (!this.#sections.includes(section)) {
       throw new Error('the section was not registered with the workload store');
     }
     return {
-      // The file was validated against the schema of this section when it was loaded.
+      // The cast is safe, because the file was validated against this section's schema when it was
+      // loaded.
       loaded: this.loaded as unknown as State,
       keep: (part, current) => void this.#providers.set(part, current),
       touch: () => this.touch(),
@@ -160,7 +170,10 @@ export class WorkloadStore {
     this.#save.markChanged();
   }
 
-  /** Waits for pending changes to be written. Returns an error message if that failed, or null. */
+  /**
+   * Waits for pending changes to be written. Returns an error message if the write failed, or null
+   * on success.
+   */
   saved(): Promise<string | null> {
     return this.#save.saved();
   }

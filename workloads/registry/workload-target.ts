@@ -34,8 +34,8 @@ export async function openTarget(target: string, deps: TargetDeps): Promise<Netn
 }
 
 /**
- * Opens a target's namespace and returns the workload's ID. A container or named namespace gets the
- * same ID however the target is written.
+ * Opens a target's network namespace and returns it with the workload's ID. A container or named
+ * namespace always gets the same ID, whether the target is a name, a path or a PID.
  * @throws {RequestError} See `openTarget`.
  */
 export async function identifyTarget(
@@ -71,8 +71,8 @@ export function targetExists(target: string, netns: NetnsTool): boolean {
     netns.open(target).close();
     return true;
   } catch (error) {
-    // On resource exhaustion, assume that the namespace exists, or the workload would lose its
-    // addresses.
+    // If the open failed because resources are exhausted, assume that the namespace exists.
+    // Otherwise a running workload could lose its addresses.
     return isResourceExhaustion(error);
   }
 }

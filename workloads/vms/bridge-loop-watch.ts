@@ -13,7 +13,10 @@ import { LOOP_PROBE } from '../../host/firewall/anti-spoofing-rules.js';
 import type { HostNetwork } from '../../host/host-network.js';
 import { sendFrame } from '../../sys/ethernet/packet-socket.js';
 
-/** Receives the looped ports once a second, in order to publish them to the other hosts. */
+/**
+ * Receives the list of bridge ports on which a loop was detected, and publishes it to the other
+ * hosts. It is called once a second.
+ */
 export interface LoopListener {
   publish(loopedPorts: readonly string[]): void;
 }
@@ -26,8 +29,8 @@ export interface LoopWatchDeps {
 
 const TICK_MS = 1000;
 /**
- * The probe interval if all external ports are VMs. It is long because each probe reaches every
- * host and VMs rarely cause loops.
+ * The interval between loop probes if all external bridge ports connect to VMs. It is long because
+ * each probe is flooded to every host, and VMs rarely cause loops.
  */
 const VM_PROBE_INTERVAL_MS = 60_000;
 /** The IEEE 802 "local experimental 2" EtherType. */
@@ -43,8 +46,8 @@ export function watchLoops(name: string, { host, facts, env }: LoopWatchDeps): v
     const looped = externalPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
     facts.publish(looped);
     const state = `${externalPorts} ${looped}`;
-    // After a change, probe on the next tick, because the rules for a new port may not be applied
-    // yet.
+    // When the ports change, delay the probe until the next tick, because the nftables rules for a
+    // new port may not be installed yet.
     if (state !== known) nextMs = 0;
     const isDue = state === known && externalPorts.length > 0 && clock.nowMs() >= nextMs;
     known = state;

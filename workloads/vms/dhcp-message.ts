@@ -1,6 +1,6 @@
 /**
- * Parses and builds DHCPv4 messages as complete Ethernet frames, because clients do not have an IP
- * address yet.
+ * Parses and builds DHCPv4 messages. They are handled as raw Ethernet frames, because DHCP clients
+ * do not have an IP address yet.
  * Source: RFC 791, 951, 2131, 2132.
  */
 import { ByteReader, ByteWriter, fromUtf8, utf8 } from '../../core/bytes.js';
@@ -58,8 +58,8 @@ const LEASE_S = 24 * 3600;
 const RENEWAL_S = 600;
 /**
  * The locally administered client MAC address that all routers use to probe for other DHCP servers.
- * Sharing it means that a server only reserves and pings one address, and one offer informs every
- * router.
+ * Because the address is shared, another server reserves only one lease for all probes, and every
+ * router recognises its offer.
  */
 export const DHCP_PROBE_MAC = 0x02_57_4e_44_00_00 as Mac;
 /** The vendor class of the probes, which identifies them in the other server's log. */
@@ -111,7 +111,7 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
   reader.bytes(4);
   const current = unlessZero(reader.bytes(4));
   reader.bytes(12);
-  const card = reader.u48be() as Mac;
+  const clientMac = reader.u48be() as Mac;
   reader.bytes(10 + UNUSED_BYTES);
   if (reader.u32be() !== COOKIE)
     throw new DecodeError('dhcp', 'BOOTP message has no DHCP magic cookie');
@@ -123,7 +123,7 @@ export function parseDhcp(frame: Uint8Array): DhcpMessage {
   return {
     isReply,
     transaction,
-    clientMac: card,
+    clientMac,
     current,
     type: options.get(Option.type)?.[0] ?? 0,
     wanted: address(Option.wanted),
@@ -149,12 +149,12 @@ function readOptions(reader: ByteReader): Map<number, Uint8Array> {
 }
 
 /**
- * Builds an offer or ACK for `address`, or a NAK if it is null. The frame is always sent to the
- * client's MAC address, even if the IP destination is broadcast, because the client may not be able
- * to answer ARP yet.
+ * Builds a DHCPOFFER or DHCPACK for `address`, or a DHCPNAK if `address` is null. The frame is
+ * always sent to the client's MAC address, even if the destination IP is the broadcast address. No
+ * ARP lookup is needed, which the client might not answer yet.
  */
 export function dhcpReply(
-  { type, transaction, clientMac: card, current, client }: DhcpMessage,
+  { type, transaction, clientMac, current, client }: DhcpMessage,
   from: DhcpSender,
   address: Ip | null,
   settings: DhcpLeaseSettings,
@@ -169,7 +169,7 @@ export function dhcpReply(
   ];
   const lease: Options = [
     [Option.leaseTime, seconds(LEASE_S)],
-    // Short timers make a migrated VM contact its new host soon.
+    // Use short renewal and rebinding times, so that a migrated VM soon contacts its new host.
     [Option.renewal, seconds(RENEWAL_S)],
     [Option.rebinding, seconds(2 * RENEWAL_S)],
     [Option.mask, ipBytes(mask)],
@@ -181,13 +181,13 @@ export function dhcpReply(
   const head = {
     isReply: true,
     transaction,
-    clientMac: card,
+    clientMac,
     given: address,
     current: address && current,
   };
   const message = bootp(head, address === null ? options : [...options, ...lease]);
   const to = (address && current) ?? BROADCAST_IP;
-  return toFrame(message, { from, to, mac: card, ports: [SERVER_PORT, CLIENT_PORT] });
+  return toFrame(message, { from, to, mac: clientMac, ports: [SERVER_PORT, CLIENT_PORT] });
 }
 
 /** Builds a DHCPDISCOVER that probes for other DHCP servers and requests a broadcast reply. */
@@ -218,7 +218,7 @@ interface Head extends Pick<DhcpMessage, 'isReply' | 'transaction' | 'clientMac'
 
 /** Encodes a BOOTP message. Options whose value is null are omitted. */
 function bootp(head: Head, options: Options): Uint8Array {
-  const { isReply, transaction, clientMac: card, current, given } = head;
+  const { isReply, transaction, clientMac, current, given } = head;
   const writer = new ByteWriter(512)
     .bytes(Uint8Array.of(isReply ? 2 : 1, 1, 6, 0))
     .u32be(transaction)
@@ -226,7 +226,7 @@ function bootp(head: Head, options: Options): Uint8Array {
     .bytes(ipBytes(current ?? ANY))
     .bytes(ipBytes(given ?? ANY))
     .u64be(0n)
-    .u48be(card)
+    .u48be(clientMac)
     .bytes(new Uint8Array(10 + UNUSED_BYTES))
     .u32be(COOKIE);
   for (const [option, value] of options) {

@@ -20,8 +20,11 @@ export interface LeaseView {
   /** Returns this host's overlay address, or null if it has none. */
   readonly ownAddress: () => Ip | null;
   /** Returns the addresses allocated to the MAC address on this host. */
-  readonly held: (card: Mac) => readonly Ip[];
-  /** Returns whether a locally allocated address has lost a conflict with another host. */
+  readonly held: (clientMac: Mac) => readonly Ip[];
+  /**
+   * Returns whether a locally allocated address must be given up, because another host owns it and
+   * has also allocated it.
+   */
   readonly isLost: (address: Ip) => boolean;
 }
 
@@ -34,7 +37,7 @@ export type DhcpAction =
    */
   | { readonly type: 'obtain'; readonly message: DhcpMessage; readonly wanted: Ip | null }
   /** The client sent DHCPDECLINE, because another device is using the address. */
-  | { readonly type: 'declined'; readonly card: Mac; readonly address: Ip };
+  | { readonly type: 'declined'; readonly clientMac: Mac; readonly address: Ip };
 
 const REPLY_DELAY_MS = 500;
 const MAX_WAITING = 1000;
@@ -54,17 +57,17 @@ export class DhcpServer {
    * @param isLocal Whether the client is attached to this host.
    */
   handleMessage(message: DhcpMessage, isLocal: boolean, nowMs: number): void {
-    const { type, clientMac: card, server, current, wanted } = message;
-    const own = this.#view.ownAddress();
-    if (own === null) return;
-    if (server !== null && server !== own) {
-      this.#waiting.delete(card);
+    const { type, clientMac, server, current, wanted } = message;
+    const serverAddress = this.#view.ownAddress();
+    if (serverAddress === null) return;
+    if (server !== null && server !== serverAddress) {
+      this.#waiting.delete(clientMac);
       return;
     }
     const requested = wanted ?? current;
-    const held = this.#view.held(card);
+    const held = this.#view.held(clientMac);
     if (type === DhcpType.decline && requested !== null && held.includes(requested)) {
-      this.#actions.push({ type: 'declined', card, address: requested });
+      this.#actions.push({ type: 'declined', clientMac, address: requested });
     } else if (type === DhcpType.discover) {
       const good = held.filter((address) => !this.#view.isLost(address));
       const address = good.find((one) => one === requested) ?? good[0];
@@ -73,8 +76,8 @@ export class DhcpServer {
     } else if (type === DhcpType.request && requested !== null) {
       if (held.includes(requested))
         this.#reply(message, this.#view.isLost(requested) ? null : requested);
-      // Only the VM's own host can be sure that the requested address is wrong, so other hosts stay
-      // silent.
+      // Only the host on which the VM runs can be sure that the requested address is wrong, so
+      // other hosts do not send a NAK.
       else if (!isLocal) return;
       else if (held.length > 0 || server !== null) this.#reply(message, null);
       else this.#wait(message, nowMs);
@@ -82,9 +85,9 @@ export class DhcpServer {
   }
 
   handleTimeout(nowMs: number): void {
-    for (const [card, { message, atMs }] of this.#waiting) {
+    for (const [clientMac, { message, atMs }] of this.#waiting) {
       if (nowMs < atMs) return;
-      this.#waiting.delete(card);
+      this.#waiting.delete(clientMac);
       const { wanted, current } = message;
       this.#actions.push({ type: 'obtain', message, wanted: wanted ?? current });
     }

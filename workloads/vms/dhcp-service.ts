@@ -1,6 +1,7 @@
 /**
- * Runs the DHCP server for VMs on the bridge. dhcp-server.ts makes the decisions. This file handles
- * the I/O and the allocator, and probes for other DHCP servers, which take precedence.
+ * Runs the DHCP server for VMs on the bridge. The protocol logic is in dhcp-server.ts. This file
+ * performs the I/O, calls the allocator and probes for other DHCP servers. If another server is
+ * found, this server does not answer clients.
  */
 import type { Env } from '../../core/env.js';
 import { errorText } from '../../core/errors.js';
@@ -40,7 +41,7 @@ export interface DhcpServiceDeps {
     VmService,
     'localVmPorts' | 'admit' | 'isNeeded' | 'note' | 'externalPortNames'
   >;
-  /** Applies a VM's access rules. It is called before the VM receives its address. */
+  /** Applies a VM's access rules. This is called before the VM receives its address. */
   readonly protect: (id: string) => Promise<void>;
   readonly runner: IpamRunner;
   readonly mesh: Pick<MeshRunner, 'status'>;
@@ -53,15 +54,19 @@ export interface DhcpServiceDeps {
 const READ_MS = 200;
 const SEARCH_MS = 10 * 60_000;
 /**
- * How long to probe continuously after startup, in case the other server's host is also restarting.
+ * How long after startup to keep probing for other DHCP servers, in case another server's host is
+ * also restarting.
  */
 const SETTLING_MS = 30_000;
 /**
- * How long to wait for an offer. A server may ping an address before offering it, which took 3.2 s
- * with dnsmasq.
+ * How long to wait for another DHCP server to answer a probe. A server may ping an address before
+ * offering it, which takes dnsmasq about 3.2 s.
  */
 const PROBE_TIMEOUT_MS = 4_000;
-/** Number of consecutive unanswered probes after which the other server is considered gone. */
+/**
+ * Number of consecutive unanswered probes after which a previously detected DHCP server is assumed
+ * to have stopped.
+ */
 const MAX_UNANSWERED = 5;
 const OBTAIN_MS = 10_000;
 
@@ -71,19 +76,28 @@ export class DhcpService {
   readonly #server: DhcpServer;
   #socket: DhcpSocket | null = null;
   #search = { number: 0, atMs: Number.NEGATIVE_INFINITY, ports: '', reach: 0 };
-  /** The time at which the first probe that covered the currently reachable hosts completes. */
+  /**
+   * The time at which the search for other DHCP servers will have covered all currently reachable
+   * hosts.
+   */
   #certainMs = Number.POSITIVE_INFINITY;
   /**
-   * The other DHCP server that was detected, and the transaction ID of the last probe that it
-   * answered.
+   * The other DHCP server that was detected, or null if there is none. `search` is the transaction
+   * ID of the last probe that it answered.
    */
   #other: { readonly address: Ip; readonly search: number } | null = null;
   /** The number of consecutive unanswered probes. */
   #unanswered = 0;
-  /** The time at which the first probe completes. No client is served before then. */
+  /**
+   * The time at which the first probe for other DHCP servers completes. No client is served before
+   * then.
+   */
   #readyMs = Number.POSITIVE_INFINITY;
   #settledMs = Number.POSITIVE_INFINITY;
-  /** The MAC addresses of local VMs and their port indexes, as of the last received frames. */
+  /**
+   * The bridge port index of each local VM, keyed by MAC address. It is refreshed whenever DHCP
+   * frames arrive.
+   */
   #localVms: ReadonlyMap<Mac, number> = new Map();
   #isUsed = false;
   #malformed = 0;
@@ -93,7 +107,7 @@ export class DhcpService {
     this.#deps = deps;
     this.#server = new DhcpServer({
       ownAddress: () => this.#ownAddress(),
-      held: (card) => this.#held(vmIdForMac(card)).map(({ address }) => address),
+      held: (clientMac) => this.#held(vmIdForMac(clientMac)).map(({ address }) => address),
       isLost: (address) => this.#isLost(address),
     });
     deps.env.scheduler.every(READ_MS, 'DHCP server', () => this.#poll());
@@ -144,7 +158,7 @@ export class DhcpService {
     if (nowMs - atMs < PROBE_TIMEOUT_MS) return;
     this.#unanswered = this.#other?.search === number ? 0 : this.#unanswered + 1;
     if (this.#other !== null && this.#unanswered > 0) {
-      // Probe again, because the server may just have been busy.
+      // The other DHCP server did not answer. Probe again, because it may just have been busy.
       if (this.#unanswered >= MAX_UNANSWERED) this.#other = null;
       this.#probeForServers(nowMs);
       return;
@@ -155,8 +169,9 @@ export class DhcpService {
   }
 
   /**
-   * Returns whether the probe for other servers has covered the whole mesh. After a reboot, VMs may
-   * send requests before this host has connected, so new allocations wait until then.
+   * Returns whether the probe for other DHCP servers has covered the whole mesh. New allocations
+   * wait until it has, because after a reboot VMs may send requests before this host has connected
+   * to its peers.
    */
   #isCertain(nowMs: number): boolean {
     const { reach, isPending } = this.#reach();
@@ -165,8 +180,8 @@ export class DhcpService {
   }
 
   /**
-   * Returns a measure of connectivity, which is the number of peers plus established connections,
-   * and whether any connection is pending.
+   * Returns a connectivity score (`reach`) and whether any connection is still pending. The score
+   * is the number of peers plus the number of established connections.
    */
   #reach(): { readonly reach: number; readonly isPending: boolean } {
     const { peers, connections } = this.#deps.mesh.status();
@@ -176,13 +191,14 @@ export class DhcpService {
   }
 
   #handle(message: DhcpMessage, nowMs: number): void {
-    const { isReply, server, clientMac: card } = message;
-    // Accept any reply to a probe, including late replies and replies to other routers.
-    if (card === DHCP_PROBE_MAC && isReply && server !== null) {
+    const { isReply, server, clientMac } = message;
+    // Any reply to a probe proves that another DHCP server exists, even if the reply is late or
+    // answers another router's probe.
+    if (clientMac === DHCP_PROBE_MAC && isReply && server !== null) {
       this.#other = { address: server, search: this.#search.number };
     }
-    if (card === DHCP_PROBE_MAC || isReply) return;
-    const isLocal = this.#localVms.has(card);
+    if (clientMac === DHCP_PROBE_MAC || isReply) return;
+    const isLocal = this.#localVms.has(clientMac);
     this.#isUsed ||= isLocal;
     if (this.#other !== null || nowMs < this.#readyMs) return;
     this.#server.handleMessage(message, isLocal, nowMs);
@@ -215,7 +231,7 @@ export class DhcpService {
   async #perform(action: DhcpAction): Promise<void> {
     const { runner, machines } = this.#deps;
     if (action.type === 'declined') {
-      await runner.free(vmIdForMac(action.card), action.address);
+      await runner.free(vmIdForMac(action.clientMac), action.address);
       return;
     }
     const { message } = action;
@@ -232,10 +248,10 @@ export class DhcpService {
    */
   async #obtain({ message, wanted }: DhcpAction & { type: 'obtain' }): Promise<Ip | null> {
     const { runner, machines } = this.#deps;
-    const { clientMac: card, type } = message;
-    const ident = vmIdForMac(card);
-    const port = this.#localVms.get(card);
-    if (this.#other !== null || port === undefined || !machines.admit(card, port)) return null;
+    const { clientMac, type } = message;
+    const ident = vmIdForMac(clientMac);
+    const port = this.#localVms.get(clientMac);
+    if (this.#other !== null || port === undefined || !machines.admit(clientMac, port)) return null;
     for (const { address } of this.#held(ident)) await runner.free(ident, address);
     const signal = AbortSignal.timeout(OBTAIN_MS);
     if (wanted !== null && (await this.#claim(ident, wanted, signal))) return wanted;
@@ -245,8 +261,8 @@ export class DhcpService {
   }
 
   /**
-   * Claims the address that a client requested, and returns false if it is unavailable. No ARP
-   * probe is sent, because a client that is about to use the address would treat it as a conflict.
+   * Claims the address that a DHCP client requested. Returns false if the address is unavailable.
+   * No ARP probe is sent, because the client would mistake the probe for an address conflict.
    */
   async #claim(ident: string, address: Ip, signal: AbortSignal): Promise<boolean> {
     const { range } = this.#options;
@@ -261,12 +277,12 @@ export class DhcpService {
 
   async #reply(message: DhcpMessage, address: Ip | null): Promise<void> {
     const { configurationOf } = this.#deps;
-    const own = this.#ownAddress();
+    const hostAddress = this.#ownAddress();
     const cidr = this.#held(vmIdForMac(message.clientMac)).find((one) => one.address === address);
-    if (own === null || (address !== null && cidr === undefined)) return;
+    if (hostAddress === null || (address !== null && cidr === undefined)) return;
     const { routes, resolver } = cidr ? await configurationOf(cidr) : EMPTY_CONFIGURATION;
     const { mac, mtu } = this.#bridge();
-    const frame = dhcpReply(message, { mac: parseMac(mac), address: own }, address, {
+    const frame = dhcpReply(message, { mac: parseMac(mac), address: hostAddress }, address, {
       prefixLength: cidr?.prefixLength ?? 0,
       gateway: routes.flatMap(({ gateway }) => gateway ?? [])[0] as Ip | null,
       nameServer: (resolver?.address ?? null) as Ip | null,
@@ -289,8 +305,8 @@ export class DhcpService {
   }
 
   #ownAddress(): Ip | null {
-    const own = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address);
-    return own.find((address) => cidrContains(this.#options.range, address)) ?? null;
+    const exposed = this.#deps.host.exposures().map(({ cidr }) => parseCidr(cidr).address);
+    return exposed.find((address) => cidrContains(this.#options.range, address)) ?? null;
   }
 
   #bridge() {

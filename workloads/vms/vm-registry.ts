@@ -36,7 +36,7 @@ interface Entry {
   isOn: boolean;
 }
 
-/** A bridge port that Weave Net did not create. */
+/** A bridge port that Weave Net did not create, such as a VM's tap device or a physical NIC. */
 export interface ExternalPort {
   readonly index: number;
   /** Whether the port has carrier. */
@@ -46,24 +46,28 @@ export interface ExternalPort {
 }
 
 export type VmAction =
-  /** Reserve an address that the VM is using and that is not allocated on this host. */
+  /** Reserve an address that the VM is using but that has not been allocated on this host. */
   | { readonly type: 'hold'; readonly id: string; readonly address: Ip }
   /** Report that the NIC is using an address allocated to another local workload. */
   | { readonly type: 'contest'; readonly address: Ip; readonly mac: Mac }
-  /** Report that the per-port or per-host limit has been reached. */
+  /**
+   * Report that an address was not reserved, because the limit on addresses per port or on VMs per
+   * host has been reached.
+   */
   | { readonly type: 'refuse'; readonly port: number }
   /** Release all of the VM's addresses. */
   | { readonly type: 'release'; readonly id: string };
 
 /**
- * How long a stopped VM keeps its addresses. This covers holidays and VMs that run once a month.
+ * How long a stopped VM keeps its addresses. This is long enough for a VM that only runs once a
+ * month.
  */
 const RETENTION_MS = 30 * 24 * 3600 * 1000;
 /** Maximum number of VMs per host. Each holds at least one address. */
 export const MAX_VMS = 1000;
 /**
- * Maximum number of addresses per port. The limit is per port because a VM can forge MAC and IP
- * addresses, but not its port.
+ * Maximum number of addresses per bridge port. The limit applies per port because a VM can spoof
+ * MAC and IP addresses, but cannot change which port it is connected to.
  */
 export const MAX_ADDRESSES_PER_PORT = 32;
 
@@ -81,7 +85,7 @@ export class VmRegistry {
   /** The VMs by ID. BOUNDED by MAX_VMS. */
   readonly #entries = new Map<string, Entry>();
   readonly #range: Cidr;
-  readonly #holdings: VmAllocationView;
+  readonly #allocations: VmAllocationView;
 
   /**
    * Restores the VMs that still hold addresses.
@@ -92,12 +96,12 @@ export class VmRegistry {
     range: Cidr,
     stored: readonly StoredVm[],
     held: readonly string[],
-    holdings: VmAllocationView,
+    allocations: VmAllocationView,
     wallMs: number,
   ) {
     this.#range = range;
-    this.#holdings = holdings;
-    const known = new Map(stored.map((machine) => [machine.id, machine]));
+    this.#allocations = allocations;
+    const known = new Map(stored.map((vm) => [vm.id, vm]));
     for (const id of held.filter(isVmId)) {
       const { label = null, seenMs = wallMs } = known.get(id) ?? {};
       this.#entries.set(id, { label, seenMs, port: null, isOn: false });
@@ -129,8 +133,9 @@ export class VmRegistry {
   }
 
   #hasRoom(id: string, used = 0): boolean {
-    // Also apply the limit per MAC address, because a VM can impersonate one on another port.
-    if (Math.max(used, this.#holdings.countOf(id)) >= MAX_ADDRESSES_PER_PORT) return false;
+    // Also apply the limit per MAC address, because a VM can spoof the MAC address of a VM on
+    // another port.
+    if (Math.max(used, this.#allocations.countOf(id)) >= MAX_ADDRESSES_PER_PORT) return false;
     return this.#entries.has(id) || this.#entries.size < MAX_VMS;
   }
 
@@ -141,7 +146,7 @@ export class VmRegistry {
   #usage(): Map<number | null, number> {
     const usage = new Map<number | null, number>();
     for (const [id, { port }] of this.#entries) {
-      usage.set(port, (usage.get(port) ?? 0) + Math.max(1, this.#holdings.countOf(id)));
+      usage.set(port, (usage.get(port) ?? 0) + Math.max(1, this.#allocations.countOf(id)));
     }
     return usage;
   }
@@ -175,7 +180,8 @@ export class VmRegistry {
     wallMs: number,
   ): VmAction[] {
     const actions: VmAction[] = [];
-    // Place the known VMs first, so that their existing addresses count towards their port's limit.
+    // Record the ports of known VMs first, so that their existing addresses count towards the
+    // per-port limit.
     for (const { port, mac } of nics) {
       const [id, portInfo] = [vmIdForMac(mac), ports.get(port)];
       if (portInfo?.isVm && portInfo.isOn && this.#entries.has(id)) {
@@ -187,9 +193,9 @@ export class VmRegistry {
       const portInfo = ports.get(port);
       if (portInfo === undefined || !cidrContains(this.#range, address)) continue;
       const id = vmIdForMac(mac);
-      const holder = this.#holdings.holderOf(address);
-      if (holder !== null && holder !== id) actions.push({ type: 'contest', address, mac });
-      if (holder !== null || !portInfo.isVm) continue;
+      const owner = this.#allocations.holderOf(address);
+      if (owner !== null && owner !== id) actions.push({ type: 'contest', address, mac });
+      if (owner !== null || !portInfo.isVm) continue;
       const used = usage.get(portInfo.index) ?? 0;
       if (!this.#hasRoom(id, used)) {
         actions.push({ type: 'refuse', port: portInfo.index });

@@ -48,50 +48,57 @@ export interface VmServiceDeps {
   readonly workloadStore: Pick<WorkloadStore, 'loaded' | 'keep' | 'touch' | 'flush'>;
 }
 
-/** How long to probe for a VM that has disappeared, in case it has migrated to another host. */
+/**
+ * How long to send ARP probes for a VM that has disappeared from the bridge, in case it has
+ * migrated to another host.
+ */
 const MIGRATION_WINDOW_MS = 30_000;
-/** The interval between conflict checks. It is longer than a VM migration takes. */
+/**
+ * The interval between checks for conflicting VM addresses. It is longer than a typical VM
+ * migration.
+ */
 const REVIEW_MS = 10_000;
 /**
- * How long a VM's name is kept after it disappears, so that its new host can take the name over.
+ * How long a VM's DNS name is kept after the VM disappears. If the VM has migrated, this gives its
+ * new host time to register the name.
  */
 const NAME_GRACE_MS = 5_000;
 
 export class VmService {
   readonly #options: VmServiceOptions;
   readonly #deps: VmServiceDeps;
-  readonly #machines: VmRegistry;
+  readonly #registry: VmRegistry;
   #isFirst = true;
   /** The MAC addresses that were also active on another host at the last check. */
   #duplicateMacs: readonly Mac[] = [];
   /** The names of the external ports at the last poll, separated by spaces. */
   externalPortNames = '';
-  /** The indexes of the ports on which an address was refused. */
+  /** The interface indexes of the bridge ports that have exceeded an address limit. */
   #refused = new Set<number>();
 
-  /** Construct the service after the allocator has started. */
+  /** Creates the service. The allocator must already be running. */
   constructor(options: VmServiceOptions, deps: VmServiceDeps) {
     this.#options = options;
     this.#deps = deps;
     const { runner, workloadStore } = deps;
     const { clock, scheduler } = deps.env;
-    this.#machines = new VmRegistry(
+    this.#registry = new VmRegistry(
       options.range,
       workloadStore.loaded.machines,
       runner.list().map(({ ident }) => ident),
       { holderOf: (address) => runner.holderOf(address), countOf: (id) => this.#held(id).length },
       clock.wallMs(),
     );
-    workloadStore.keep('machines', () => [...this.#machines.list()]);
+    workloadStore.keep('machines', () => [...this.#registry.list()]);
     scheduler.every(1000, 'VM poll', () => this.#poll());
     scheduler.every(REVIEW_MS, 'VM address conflict check', () => this.#review());
   }
 
   /** Returns all VMs that hold addresses on this host, including those that are shut down. */
   list(): readonly AttachmentView[] {
-    return this.#machines.list().map(({ id, label }) => {
+    return this.#registry.list().map(({ id, label }) => {
       const mac = formatMac(macFromVmId(id));
-      const isOff = !this.#machines.isOn(id);
+      const isOff = !this.#registry.isOn(id);
       const cidrs = this.#held(id).map(formatCidr);
       return { target: label ?? mac, container: null, mac, cidrs, ...(isOff && { isOff }) };
     });
@@ -110,15 +117,15 @@ export class VmService {
       const text = `${target} is still using its address; shut it down or detach its NIC from the bridge first`;
       throw new RequestError('machine-on', text, 409);
     }
-    this.#perform(this.#machines.release(vmIdForMac(parseMac(found.mac))));
+    this.#perform(this.#registry.release(vmIdForMac(parseMac(found.mac))));
     await this.#deps.runner.flush();
     await this.#deps.workloadStore.flush();
     return found.cidrs;
   }
 
   /** Records that a VM was seen in a DHCP exchange, along with its hostname if it sent one. */
-  note(card: Mac, label: string | null): void {
-    this.#machines.note(vmIdForMac(card), label, this.#deps.env.clock.wallMs());
+  note(nicMac: Mac, label: string | null): void {
+    this.#registry.note(vmIdForMac(nicMac), label, this.#deps.env.clock.wallMs());
     this.#deps.workloadStore.touch();
   }
 
@@ -126,20 +133,24 @@ export class VmService {
    * Returns whether the per-port and per-host limits allow the VM to get a DHCP address.
    * @param port The interface index of the VM's port.
    */
-  admit(card: Mac, port: number): boolean {
-    const isAdmitted = this.#machines.admit(vmIdForMac(card), port, this.#deps.env.clock.wallMs());
+  admit(nicMac: Mac, port: number): boolean {
+    const isAdmitted = this.#registry.admit(
+      vmIdForMac(nicMac),
+      port,
+      this.#deps.env.clock.wallMs(),
+    );
     if (!isAdmitted) this.#refused.add(port);
     return isAdmitted;
   }
 
-  /** Whether this host has any external ports or known VMs. */
+  /** Whether this host has any known VMs, or any bridge ports that Weave Net did not create. */
   get isNeeded(): boolean {
-    return this.externalPortNames !== '' || this.#machines.list().length > 0;
+    return this.externalPortNames !== '' || this.#registry.list().length > 0;
   }
 
   /** Returns the index of the port on which a MAC address was last seen, or null. */
-  portOf(card: Mac): number | null {
-    return this.#machines.portOf(vmIdForMac(card));
+  portOf(nicMac: Mac): number | null {
+    return this.#registry.portOf(vmIdForMac(nicMac));
   }
 
   /**
@@ -148,9 +159,9 @@ export class VmService {
    */
   localVmPorts(): ReadonlyMap<Mac, number> {
     const ports = this.#ports();
-    const cards = ports.size === 0 ? [] : this.#deps.host.portSecurity.observedNics();
+    const nics = ports.size === 0 ? [] : this.#deps.host.portSecurity.observedNics();
     return new Map(
-      cards.flatMap(({ port, mac }) => {
+      nics.flatMap(({ port, mac }) => {
         const portInfo = ports.get(port);
         return portInfo?.isVm ? [[mac, portInfo.index]] : [];
       }),
@@ -165,14 +176,14 @@ export class VmService {
     // Update the firewall first, because it can only rate-limit ports that it knows about.
     if (present !== this.externalPortNames) await host.reconcile();
     this.externalPortNames = present;
-    const cards = present === '' ? [] : host.portSecurity.observedNics();
-    const actions = this.#machines.update(ports, cards, clock.wallMs());
+    const nics = present === '' ? [] : host.portSecurity.observedNics();
+    const actions = this.#registry.update(ports, nics, clock.wallMs());
     for (const action of actions) this.#perform(action);
     const isStored = ({ type }: VmAction): boolean => type === 'hold' || type === 'release';
     if (actions.some(isStored)) this.#deps.workloadStore.touch();
     this.#reportRefused(ports);
-    for (const { id, label, seenMs } of names === null ? [] : this.#machines.list()) {
-      const isThere = this.#machines.isOn(id) || clock.wallMs() - seenMs < NAME_GRACE_MS;
+    for (const { id, label, seenMs } of names === null ? [] : this.#registry.list()) {
+      const isThere = this.#registry.isOn(id) || clock.wallMs() - seenMs < NAME_GRACE_MS;
       const addresses = isThere ? this.#held(id).map(({ address }) => address) : [];
       names?.set(id, label, addresses);
     }
@@ -180,8 +191,8 @@ export class VmService {
   }
 
   /**
-   * Warns about ports that exceeded a limit. The warning stays until the port goes down, because
-   * the VM keeps using the refused address.
+   * Raises a warning for bridge ports that have exceeded an address limit. The warning remains
+   * until the port goes down, because the VM keeps using the address that was not reserved.
    */
   #reportRefused(ports: ReadonlyMap<string, ExternalPort>): void {
     const refused = [...ports].filter(([, { index, isOn }]) => isOn && this.#refused.has(index));
@@ -217,7 +228,7 @@ export class VmService {
         const { prefixLength } = cidrContains(subnet, address) ? subnet : range;
         runner.adopt(id, { address, prefixLength });
         // Reuse the VM's existing name, in case it has migrated from another host.
-        if (names !== null) this.#machines.note(id, names.labelOf(id), clock.wallMs());
+        if (names !== null) this.#registry.note(id, names.labelOf(id), clock.wallMs());
         return;
       }
       case 'contest':
@@ -233,16 +244,17 @@ export class VmService {
   }
 
   /**
-   * Probes VMs that recently disappeared, in case they have migrated. The ARP reply also makes the
-   * new host claim the address, after which it is released here.
+   * Sends ARP probes for VMs that recently disappeared, in case they have migrated. When the VM
+   * replies, its new host sees the reply and claims the address. This host then releases the
+   * address.
    */
   async #detectMigrations(): Promise<void> {
     const { runner, probes } = this.#deps;
     const { clock } = this.#deps.env;
     const nowMs = clock.wallMs();
     const isWanted = ({ id, seenMs }: StoredVm): boolean =>
-      !this.#machines.isOn(id) && (this.#isFirst || nowMs - seenMs < MIGRATION_WINDOW_MS);
-    const gone = this.#machines.list().filter(isWanted);
+      !this.#registry.isOn(id) && (this.#isFirst || nowMs - seenMs < MIGRATION_WINDOW_MS);
+    const gone = this.#registry.list().filter(isWanted);
     this.#isFirst = false;
     const follow = async ({ id }: StoredVm): Promise<void> => {
       const [first] = this.#held(id);
@@ -250,7 +262,7 @@ export class VmService {
       const isElsewhere =
         users.includes(macFromVmId(id)) && !this.localVmPorts().has(macFromVmId(id));
       const isLeft = first === undefined || (isElsewhere && isShared(runner, first.address));
-      if (isLeft) this.#perform(this.#machines.release(id));
+      if (isLeft) this.#perform(this.#registry.release(id));
     };
     await Promise.all(gone.map(follow));
   }
@@ -260,10 +272,10 @@ export class VmService {
     const { runner, probes } = this.#deps;
     const { health } = this.#deps.env;
     const { moved, duplicates } = runner.status();
-    const left = moved.filter(({ ident }) => !this.#machines.isOn(ident));
+    const left = moved.filter(({ ident }) => !this.#registry.isOn(ident));
     for (const { ident, cidr } of left) await runner.free(ident, formatIpv4(cidr.address));
     const duplicateMacs = moved.flatMap(({ ident }) =>
-      this.#machines.isOn(ident) ? macFromVmId(ident) : [],
+      this.#registry.isOn(ident) ? macFromVmId(ident) : [],
     );
     // Only report duplicates that persist, because a migrating VM briefly appears on both hosts.
     const lasting = duplicateMacs.filter((mac) => this.#duplicateMacs.includes(mac));
@@ -275,9 +287,10 @@ export class VmService {
           `a VM on this host and a VM on another host share the MAC address ${formatMac(mac)}, and therefore the same IP address; change the MAC address of one of them`,
       ),
     );
-    for (const { ident, cidr } of duplicates.filter((one) => this.#machines.isOn(one.ident))) {
+    for (const { ident, cidr } of duplicates.filter((one) => this.#registry.isOn(one.ident))) {
       const address = formatIpv4(cidr.address);
-      // The VM may have obtained a different address over DHCP in the meantime.
+      // Check whether the VM still uses the duplicate address, because it may since have obtained a
+      // different address over DHCP.
       const isUsed = (await probes.findAllOwners(address)).includes(macFromVmId(ident));
       if (!isUsed) await runner.free(ident, address);
     }
