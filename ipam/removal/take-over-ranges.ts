@@ -114,7 +114,11 @@ export class RangeTakeover {
       attempt.agreed.add(from);
       this.#decide(target);
     } else if (ballot.step === 'refuse' && isAnswer) {
-      this.#fail(target, `${this.#deps.peers.describe(from)} refuses: ${ballot.reason}`, nowMs);
+      this.#fail(
+        target,
+        `${this.#deps.peers.describe(from)} refused the takeover: ${ballot.reason}`,
+        nowMs,
+      );
     }
   }
 
@@ -183,26 +187,27 @@ export class RangeTakeover {
    */
   #refusal(from: PeerName, target: PeerName, ifGone: boolean, nowMs: number): string | null {
     const { peers } = this.#deps;
-    if (target === this.#localPeer) return 'that is me, and I am alive';
-    if (peers.known.has(target)) return 'the peer is alive, I can see it';
+    if (target === this.#localPeer) return 'the peer to be removed is still running';
+    if (peers.known.has(target)) return 'the peer to be removed is still reachable';
     if (this.#deps.isMember(target) && peers.goneMs(target, nowMs) < RESTART_MS) {
-      return 'the peer may only be restarting';
+      return 'the peer to be removed disconnected only recently and may be restarting';
     }
     const afterMs = peers.reclaimAfterMs;
     if (ifGone && (afterMs === null || peers.goneMs(target, nowMs) < 0.75 * afterMs)) {
-      return 'I have not missed the peer for long enough';
+      return 'the peer to be removed has not been unreachable for long enough';
     }
     const promise = this.#promises.get(target);
     const promised = promise !== undefined && nowMs - promise.atMs < PROMISE_MS;
     if (promised && promise.candidate !== from) {
-      return `${peers.describe(promise.candidate)} is taking the ranges over`;
+      return `${peers.describe(promise.candidate)} is already taking over these IP ranges`;
     }
     if (!this.#attempts.has(target)) {
       const full = this.#promises.size >= MAX_PROMISES && promise === undefined;
-      return full ? 'too many take-overs at once' : null;
+      return full ? 'too many IP range takeovers are in progress' : null;
     }
     // When two candidates compete, the one with the lower peer name proceeds.
-    if (this.#localPeer < from) return 'I am taking the ranges over myself';
+    if (this.#localPeer < from)
+      return 'a competing takeover of these IP ranges is already in progress';
     this.#fail(target, `${peers.describe(from)} is already taking over these ranges`, nowMs);
     return null;
   }
