@@ -27,8 +27,8 @@ import { findProblems, summarizeHealth } from './find-problems.js';
 const MAX_REMOVED = 20;
 
 /**
- * Builds the overview. `notReady` is the reason why this host cannot carry traffic, or null if it
- * is ready.
+ * Builds the overview. `notReadyReason` explains why this host cannot carry traffic, and is null if
+ * the host is ready.
  */
 export function buildOverview(
   report: Report,
@@ -36,7 +36,7 @@ export function buildOverview(
   notReadyReason: string | null,
   events: Overview['events'] = [],
 ): Overview {
-  const own = report.WeaveNet;
+  const extras = report.WeaveNet;
   const classified = assessHostHealth(report);
   const indexOf = new Map(classified.map(({ name }, index) => [name, index]));
   const { links, counts } = linksOf(report.Router.Peers ?? [], indexOf);
@@ -52,10 +52,10 @@ export function buildOverview(
     removed: removedHosts(report),
     events,
     workloads,
-    groups: multicastRows(own?.Multicast),
+    groups: multicastRows(extras?.Multicast),
     drops: dropsOf(report),
     flows:
-      own?.Flows?.map(({ Source, Destination, Service, BytesPerSecond }) => ({
+      extras?.Flows?.map(({ Source, Destination, Service, BytesPerSecond }) => ({
         from: names.get(Source) ?? Source,
         to: names.get(Destination) ?? Destination,
         service: Service,
@@ -69,11 +69,14 @@ export function buildOverview(
  * expensive to compute in a large network.
  */
 export interface NetworkSnapshot extends Pick<Overview, 'version' | 'hosts' | 'removed'> {
-  /** The warnings of the local host. */
+  /** The local host's active health warnings. */
   readonly warnings: readonly string[];
   /** Peer names of the hosts that are relayed because a direct connection failed. */
   readonly relayedPeers: ReadonlySet<string | null>;
-  /** An identifier that changes when the password changes. It is empty if there is no password. */
+  /**
+   * An identifier that changes when the network password changes. It is empty if no password is
+   * set.
+   */
   readonly passwordId: string;
 }
 
@@ -104,13 +107,13 @@ function hostsOf(
   linkCounts: readonly number[],
   attachments: readonly AttachmentView[],
 ): OverviewHost[] {
-  const { IPAM: ipam, WeaveNet: own } = report;
+  const { IPAM: ipam, WeaveNet: extras } = report;
   const named = namedHosts(report);
   const [cidr] = attachments.find(({ target }) => target === EXPOSED_TARGET)?.cidrs ?? [];
-  const fingerprints = new Map(own?.Members?.Hosts.map((one) => [one.Peer, one.Fingerprint]));
-  const owners = new Map((own?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
-  const routers = new Map(own?.Routers?.map((one) => [one.Peer, one]));
-  const traffic = new Map((own?.DataPlane?.Traffic ?? []).map((one) => [one.Peer, one]));
+  const fingerprints = new Map(extras?.Members?.Hosts.map((one) => [one.Peer, one.Fingerprint]));
+  const owners = new Map((extras?.Ipam?.Owners ?? []).map((owner) => [owner.Peer, owner]));
+  const routers = new Map(extras?.Routers?.map((one) => [one.Peer, one]));
+  const traffic = new Map((extras?.DataPlane?.Traffic ?? []).map((one) => [one.Peer, one]));
   return classified.map(({ name, nickname, state, level, fault, connection }, index) => {
     const entry = named.get(name ?? '');
     const router = routers.get(name ?? '');
@@ -134,8 +137,8 @@ function hostsOf(
   });
 }
 
-function removedHosts({ WeaveNet: own }: Report): string[] {
-  const { Hosts = [], Removed = [] } = own?.Members ?? {};
+function removedHosts({ WeaveNet: extras }: Report): string[] {
+  const { Hosts = [], Removed = [] } = extras?.Members ?? {};
   const names = new Map([...Removed, ...Hosts].map(({ Peer, NickName }) => [Peer, NickName]));
   const nameOf = (peer: string): string => names.get(peer) || peer;
   const present = new Set(Hosts.map(({ Peer }) => Peer));
@@ -148,26 +151,26 @@ function removedHosts({ WeaveNet: own }: Report): string[] {
  * Returns each host's DNS name and address, by peer name. A Weave Net 2 host has a DNS name only if
  * one was set with `weave expose -h`.
  */
-function namedHosts({ DNS: dns, WeaveNet: own }: Report) {
+function namedHosts({ DNS: dns, WeaveNet: extras }: Report) {
   const exposed = (dns?.Entries ?? [])
     .filter(({ ContainerID, Tombstone }) => ContainerID === EXPOSED_TARGET && Tombstone === 0)
     // IPv4 entries are listed first. Reverse the list so that they overwrite IPv6 entries in the
     // map.
     .reverse()
     .map(({ Origin: Peer, Hostname, Address }) => ({ Peer, Hostname, Address }));
-  return new Map([...exposed, ...(own?.Hosts ?? [])].map((host) => [host.Peer, host]));
+  return new Map([...exposed, ...(extras?.Hosts ?? [])].map((host) => [host.Peer, host]));
 }
 
 type Traffic = NonNullable<NonNullable<Report['WeaveNet']>['DataPlane']>['Traffic'][number];
 
 function pathOf(
-  { Router: router, WeaveNet: own }: Report,
+  { Router: router, WeaveNet: extras }: Report,
   index: number,
   traffic: Traffic | undefined,
 ): OverviewPath | null {
   const { Address: underlay = '', State, Attrs = null } = router.Connections?.[index] ?? {};
   if (State !== 'established') return null;
-  const { Overlay = null, RoundTrip = null } = own?.Connections[index] ?? {};
+  const { Overlay = null, RoundTrip = null } = extras?.Connections[index] ?? {};
   const mtu = Attrs?.['mtu'];
   return {
     underlay,
@@ -190,8 +193,8 @@ function linksOf(
   indexOf: ReadonlyMap<string | null, number>,
 ): { readonly links: number[]; readonly counts: number[] } {
   const counts = new Array<number>(indexOf.size).fill(0);
-  // A large network can have a million connections, so each is packed as 2 * otherHost +
-  // established.
+  // A large network can have a million connections, so each connection is packed into one integer:
+  // `2 * hostIndex + isEstablished`.
   const [outgoing, incoming] = [0, 1].map(() => counts.map((): number[] => [])) as [
     number[][],
     number[][],
@@ -240,8 +243,8 @@ function workloadsOf(
   const keyOf = ({ Hostname, Origin, ContainerID }: (typeof live)[number]): string =>
     `${Hostname} ${Origin} ${ContainerID}`;
   const withIpv4 = new Set(live.filter(({ Address }) => !Address.includes(':')).map(keyOf));
-  // Omit a workload's IPv6 address if it has an IPv4 address, from which the IPv6 address is
-  // derived.
+  // Show a workload's IPv6 address only if the workload has no IPv4 address. Otherwise the IPv6
+  // address is merely derived from the IPv4 address.
   const named = live.filter((one) => !one.Address.includes(':') || !withIpv4.has(keyOf(one)));
   const known = new Set(live.map(({ Address }) => Address));
   const workloads = attachments.filter(({ target }) => target !== EXPOSED_TARGET);
@@ -270,17 +273,17 @@ const portOwner = (port: string): string =>
  * Returns the non-zero drop counters. Unexpected drops come first, and each group is sorted by
  * count.
  */
-function dropsOf({ WeaveNet: own }: Report): OverviewDrop[] {
-  const byPlane = Object.entries(own?.DataPlane?.Drops ?? {}).map(([reason, count]) => {
+function dropsOf({ WeaveNet: extras }: Report): OverviewDrop[] {
+  const byPlane = Object.entries(extras?.DataPlane?.Drops ?? {}).map(([reason, count]) => {
     const [text, isNormal] = DROP_DESCRIPTIONS[reason] ?? [reason, false];
     return { text, count, isNormal };
   });
-  const byPort = (own?.Ports?.Dropped ?? []).map(({ Port, Reason, Frames: count }) => ({
+  const byPort = (extras?.Ports?.Dropped ?? []).map(({ Port, Reason, Frames: count }) => ({
     text: `frames from ${portOwner(Port)} ${PORT_DROP_DESCRIPTIONS[Reason]}`,
     count,
     isNormal: false,
   }));
-  const byRule = (own?.Rules?.Denied ?? []).map(({ Text, Packets: count }) => {
+  const byRule = (extras?.Rules?.Denied ?? []).map(({ Text, Packets: count }) => {
     return { text: `denied by allow rules: ${Text}`, count, isNormal: false };
   });
   return [...byPlane, ...byPort, ...byRule]

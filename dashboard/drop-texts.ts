@@ -9,7 +9,7 @@ export const DROP_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
   'frame-too-long': ['frames longer than 65,535 bytes', false],
   'spanning-tree': ['spanning-tree frames, which are never forwarded', true],
   'local-destination': ['frames already delivered locally by the bridge', true],
-  'mac-reflected': ['frames reflected by the bridge', true],
+  'mac-reflected': ['frames that the bridge sent back to the overlay', true],
   'no-route': ['no route to host', false],
   'no-connection': ['frames for a host whose connection was not established', false],
   'no-address': ['frames for a host whose underlay address was not yet known', false],
@@ -47,7 +47,7 @@ export const DROP_DESCRIPTIONS: Readonly<Record<string, DropText>> = {
   'unknown-flood': ['unknown unicast frames that exceeded the rate limit', false],
   'no-pair-key': ['frames for a relayed host whose key exchange timed out', false],
   'not-for-lane': [
-    'broadcast or relayed frames received on a lane, which carries only direct unicast',
+    'broadcast or relayed frames received by an additional data plane thread, which handles only direct unicast',
     false,
   ],
   looping: ['looped frames that were already received on another link', true],
@@ -57,6 +57,6 @@ export const PORT_DROP_DESCRIPTIONS = {
   'unknown-source': 'with a spoofed source address',
   'rate-limit': 'that exceeded the rate limit for broadcasts or new addresses',
   'multicast-limit': 'that exceeded the multicast rate limit',
-  closed: 'sent before its network policies were applied',
+  closed: "sent before the workload's network policies were applied",
   'ipv6-router': 'that would reconfigure IPv6 on other workloads (see --allow-ipv6-routers)',
 } as const;

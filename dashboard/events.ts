@@ -12,7 +12,10 @@ import { targetHost } from '../core/target-address.js';
 import type { NetworkSnapshot } from './build-overview.js';
 
 const MAX_EVENTS = 50;
-/** How long a host must be absent before it is logged as having left. A restart takes less time. */
+/**
+ * How long a host must be absent before it is logged as having left. The delay is long enough to
+ * cover a router restart.
+ */
 const GONE_AFTER_MS = 2 * 60_000;
 /** A warning that recurs within this time is not logged again. */
 const WARNING_DEDUP_MS = 10 * 60_000;
@@ -29,7 +32,10 @@ export interface StoredEventLog {
   readonly hosts: Readonly<Record<string, string>>;
   /** The router version of the previous run, or empty on first start. */
   readonly version: string;
-  /** An identifier that changes when the password changes. It is empty if there is no password. */
+  /**
+   * An identifier that changes when the network password changes. It is empty if no password is
+   * set.
+   */
   readonly passwordId: string;
 }
 
@@ -40,7 +46,10 @@ interface KnownHost {
   readonly underlay: string | null;
   /** The host's state at the last poll, or empty if it was healthy. */
   readonly state: string;
-  /** The state that was last logged, or null for a host that was restored from the previous run. */
+  /**
+   * The host state that was most recently logged, or null if the host was loaded from the stored
+   * event log.
+   */
   readonly loggedState: string | null;
   /** The host's router version, or null if it is unknown. */
   readonly version: string | null;
@@ -59,7 +68,7 @@ export class NetworkEventLog {
   readonly #departed = new Set<string>();
   #previousVersion: string;
   #passwordId: string;
-  /** The removed hosts at the last poll, or null before the first poll. */
+  /** The list of removed hosts as of the last poll, or null before the first poll. */
   #removed: readonly string[] | null = null;
   /** The time at which each warning was last seen. BOUNDED by the number of distinct warnings. */
   readonly #warnings = new Map<string, number>();
@@ -106,14 +115,14 @@ export class NetworkEventLog {
     const add: Add = (level, host, text) =>
       found.push({ atSeconds: Math.floor(wallMs / 1000), level, host, text });
     const [self, ...others] = now.hosts;
-    const own = self?.nickname ?? '';
+    const localNickname = self?.nickname ?? '';
     if (this.#previousVersion !== now.version) {
-      if (this.#previousVersion !== '') add('ok', own, `was updated to ${now.version}`);
+      if (this.#previousVersion !== '') add('ok', localNickname, `was updated to ${now.version}`);
       this.#previousVersion = now.version;
     }
     this.#findRemoved(now, add);
     const isRotated = ![now.passwordId, ''].includes(this.#passwordId) && now.passwordId !== '';
-    if (isRotated) add('ok', own, 'received the new network password');
+    if (isRotated) add('ok', localNickname, 'received the new network password');
     this.#passwordId = now.passwordId;
     for (const host of others) {
       const { name, state } = host;
@@ -129,12 +138,12 @@ export class NetworkEventLog {
       const isRemoved = now.removed.some((text) => text.startsWith(`${nickname} by `));
       if (!isRemoved) add('ok', nickname, 'has left');
     }
-    this.#findWarnings(now, nowMs, (text) => add('warning', own, text));
+    this.#findWarnings(now, nowMs, (text) => add('warning', localNickname, text));
     this.#list = [...found.toReversed(), ...this.#list].slice(0, MAX_EVENTS);
     return found;
   }
 
-  #compare(host: OverviewHost, isDetour: boolean, nowMs: number, add: Add): KnownHost {
+  #compare(host: OverviewHost, hasDirectFailed: boolean, nowMs: number, add: Add): KnownHost {
     const known = this.#hosts.get(host.name ?? '');
     const { nickname, level, fault, path } = host;
     if (known === undefined) add('ok', nickname, 'has joined');
@@ -148,9 +157,10 @@ export class NetworkEventLog {
     if (known?.version != null && version !== known.version) {
       add('ok', nickname, `was updated to ${version}`);
     }
-    // In a large network, idle hosts are normally relayed, so log it only if a direct connection
-    // failed.
-    const isRelayed = host.state === 'relayed' && (isDetour || known?.loggedState === 'relayed');
+    // In a large network, traffic to idle hosts is normally relayed. Only log relaying if a direct
+    // connection was attempted and failed.
+    const isRelayed =
+      host.state === 'relayed' && (hasDirectFailed || known?.loggedState === 'relayed');
     const isHealthy = level === 'ok' && host.state !== 'stopped' && !isRelayed;
     const state = isHealthy ? '' : host.state;
     let { loggedState = '' } = known ?? {};
@@ -178,16 +188,17 @@ export class NetworkEventLog {
   }
 
   #findRemoved({ removed }: NetworkSnapshot, add: Add): void {
-    const news = removed.filter((text) => this.#removed?.includes(text) === false);
+    const newlyRemoved = removed.filter((text) => this.#removed?.includes(text) === false);
     this.#removed = removed;
-    for (const text of news) {
+    for (const text of newlyRemoved) {
       const [host = '', remover = ''] = text.split(' by ');
       add('ok', host, `was removed by ${remover}`);
     }
   }
 
   /**
-   * Logs new local warnings. Numbers in a warning are ignored, because they change between polls.
+   * Logs new local warnings. Digits are ignored when comparing warnings, because counters in the
+   * text change between polls.
    */
   #findWarnings({ warnings }: NetworkSnapshot, nowMs: number, add: (text: string) => void): void {
     for (const text of warnings) {

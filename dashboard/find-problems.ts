@@ -3,7 +3,8 @@ import { HEALTH_LEVELS, type HealthLevel, type HostHealth } from '../api/host-he
 import { LinkState, type Overview, type OverviewProblem } from '../api/overview.js';
 
 /**
- * Maximum number of problems reported. A network partition could otherwise produce one per link.
+ * Maximum number of problems reported. Without a limit, a network partition could produce one
+ * problem per link.
  */
 const MAX_PROBLEMS = 20;
 
@@ -44,7 +45,7 @@ export function findProblems(
 
 /**
  * Returns a one-line summary that describes the most severe problem.
- * @param notReady The reason why this host cannot carry traffic, or null if it is ready.
+ * @param notReadyReason The reason why this host cannot carry traffic, or null if it is ready.
  * @param warnings The number of local warnings.
  */
 export function summarizeHealth(
@@ -66,22 +67,23 @@ function summarizeNetwork(
 ): Overview['summary'] {
   const others = hosts.slice(1);
   const at = (wanted: HealthLevel): number => others.filter(({ level }) => level === wanted).length;
-  const [faulty, poor] = [at('fault'), at('warning')];
+  const [unreachable, degraded] = [at('fault'), at('warning')];
   const count = hosts.length;
-  if (faulty > 0 && faulty === others.length) {
-    const whom = faulty === 1 ? 'the other host' : `any of the ${faulty} other hosts`;
+  if (unreachable > 0 && unreachable === others.length) {
+    const whom = unreachable === 1 ? 'the other host' : `any of the ${unreachable} other hosts`;
     return { level: 'fault', text: `This host can't reach ${whom}` };
   }
   if (notReadyReason !== null)
     return { level: 'fault', text: `This host isn't ready: ${notReadyReason}` };
-  if (faulty > 0) return { level: 'fault', text: `${faulty} of ${count} hosts can't be reached` };
+  if (unreachable > 0)
+    return { level: 'fault', text: `${unreachable} of ${count} hosts can't be reached` };
   const connecting = others.filter(({ state }) => state === 'connecting').length;
-  if (connecting > 0 && connecting === poor) {
+  if (connecting > 0 && connecting === degraded) {
     const text = `Connecting to ${connecting === 1 ? 'another host' : `${connecting} hosts`}`;
     return { level: 'warning', text };
   }
-  if (poor > 0) {
-    const text = `${poor} of ${count} hosts ${poor === 1 ? 'has' : 'have'} a degraded connection`;
+  if (degraded > 0) {
+    const text = `${degraded} of ${count} hosts ${degraded === 1 ? 'has' : 'have'} a degraded connection`;
     return { level: 'warning', text };
   }
   const { length: oneWay } = oneWayLinks(links);
@@ -93,7 +95,7 @@ function summarizeNetwork(
     };
   }
   if (count === 1) return { level: 'ok', text: 'Ready for a second host' };
-  // These hosts were stopped deliberately. A host that failed would have been reported above.
+  // Hosts in the `stopped` state were shut down deliberately. Failed hosts are handled above.
   const stopped = others.filter(({ state }) => state === 'stopped').length;
   const running = count - stopped;
   if (running === 1) {
@@ -106,9 +108,9 @@ function summarizeNetwork(
 }
 
 /**
- * Returns the one-way links between remote hosts. Links of the local host are covered by the host
- * classification. A link that is down in both directions is not a problem, because other peers
- * relay its traffic.
+ * Returns the one-way links between remote hosts. The local host's links are omitted, because they
+ * are reported as host problems. Links that are down in both directions are omitted too, because
+ * other peers relay the traffic.
  */
 function oneWayLinks(links: readonly number[]): (readonly [from: number, to: number])[] {
   const found: [number, number][] = [];

@@ -25,7 +25,8 @@ export interface HistoryRecorderDeps {
   readonly roundTrips: RoundTripExchange;
   readonly report: () => Promise<Report>;
   /**
-   * Returns an ID that changes with the password. It is not in the report, which any user can read.
+   * Returns an ID that changes whenever the network password changes. The ID is kept out of the
+   * report, because any local user can read the report.
    */
   readonly passwordId: () => string;
 }

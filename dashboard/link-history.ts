@@ -10,7 +10,7 @@ type Statistic = (typeof STATISTICS)[number];
 
 interface Hour {
   /** One ring buffer per statistic, stored consecutively. */
-  readonly figures: Float32Array;
+  readonly buffer: Float32Array;
   /** The total bytes sent and received as of the last sample. */
   totalBytes: number;
 }
@@ -35,10 +35,10 @@ export class LinkHistory {
   /** The history of each host, by peer name. */
   get hosts(): { readonly [peer: string]: HostHistory } {
     return Object.fromEntries(
-      [...this.#hosts].map(([name, { figures }]) => {
+      [...this.#hosts].map(([name, { buffer }]) => {
         const read = (statistic: Statistic): (number | null)[] =>
           Array.from({ length: MINUTES }, (_, age) => {
-            const value = figures[this.#slot(statistic, this.#minute + 1 + age)] as number;
+            const value = buffer[this.#slot(statistic, this.#minute + 1 + age)] as number;
             return Number.isNaN(value) ? null : Math.round(100 * value) / 100;
           });
         const levels = read('level').map((at) =>
@@ -53,8 +53,8 @@ export class LinkHistory {
   #hourOf(name: string, path: OverviewPath | null): Hour {
     const known = this.#hosts.get(name);
     if (known !== undefined) return known;
-    const figures = new Float32Array(STATISTICS.length * MINUTES).fill(Number.NaN);
-    const hour = { figures, totalBytes: bytesOf(path) };
+    const buffer = new Float32Array(STATISTICS.length * MINUTES).fill(Number.NaN);
+    const hour = { buffer, totalBytes: bytesOf(path) };
     this.#hosts.set(name, hour);
     return hour;
   }
@@ -66,14 +66,14 @@ export class LinkHistory {
   #addSample(hour: Hour, level: HealthLevel, path: OverviewPath | null): void {
     const change = (statistic: Statistic, toNext: (before: number) => number): void => {
       const place = this.#slot(statistic, this.#minute);
-      const before = hour.figures[place] as number;
-      hour.figures[place] = toNext(Number.isNaN(before) ? 0 : before);
+      const before = hour.buffer[place] as number;
+      hour.buffer[place] = toNext(Number.isNaN(before) ? 0 : before);
     };
     const { milliseconds = null, lossPercent = null } = path ?? {};
     change('level', (before) => Math.max(before, HEALTH_LEVELS.indexOf(level)));
     if (milliseconds !== null) change('milliseconds', (before) => Math.max(before, milliseconds));
     if (lossPercent !== null) change('lossPercent', (before) => Math.max(before, lossPercent));
-    // The counters restart at 0 on a new connection.
+    // Clamp the difference at zero, because the byte counters reset when the peer reconnects.
     const passed = Math.max(0, bytesOf(path) - hour.totalBytes);
     change('bytes', (before) => before + passed);
     hour.totalBytes = bytesOf(path);
@@ -81,8 +81,8 @@ export class LinkHistory {
 
   #advanceTo(minute: number): void {
     for (let next = Math.max(this.#minute + 1, minute - MINUTES + 1); next <= minute; next++) {
-      for (const { figures } of this.#hosts.values()) {
-        for (const statistic of STATISTICS) figures[this.#slot(statistic, next)] = Number.NaN;
+      for (const { buffer } of this.#hosts.values()) {
+        for (const statistic of STATISTICS) buffer[this.#slot(statistic, next)] = Number.NaN;
       }
     }
     this.#minute = minute;

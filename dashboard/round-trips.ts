@@ -12,7 +12,10 @@ import { formatPeerName, type PeerName, parsePeerName } from '../core/peer-name.
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/record.js';
 
 const { leastMs: LEAST_MS, step: STEP } = RTT_ENCODING;
-/** The smallest change worth publishing, in steps. Three steps are almost a factor of two. */
+/**
+ * The smallest RTT change worth publishing, in quantisation steps. Three steps correspond to almost
+ * a factor of two.
+ */
 const MIN_CHANGE_STEPS = 3;
 const INTERVAL_MS = 10 * 60_000;
 /** The delay before the first record is published, so that most connections have been measured. */
@@ -26,16 +29,17 @@ const stepOf = (milliseconds: number): number =>
 export class RoundTripExchange {
   readonly #records: RecordPubSub;
   /**
-   * The records of other hosts. BOUNDED by the record store, which holds one such record per host.
+   * The encoded RTT record of each remote host. BOUNDED by the record store, which holds one RTT
+   * record per host.
    */
   readonly #others = new Map<PeerName, Uint8Array>();
   #published: Steps = new Map();
   #nextMs: number;
 
-  constructor(book: RecordPubSub, nowMs: number) {
-    this.#records = book;
+  constructor(records: RecordPubSub, nowMs: number) {
+    this.#records = records;
     this.#nextMs = nowMs + FIRST_MS;
-    book.subscribe(HOST_RECORD_TYPE.roundTrips, {
+    records.subscribe(HOST_RECORD_TYPE.roundTrips, {
       decode: (content) => content,
       onRecords: (host, [record]) => {
         if (record === undefined) this.#others.delete(host);
@@ -67,9 +71,9 @@ export class RoundTripExchange {
 
   report(): NetworkHistory['roundTrips'] {
     return Object.fromEntries(
-      [...this.#others].map(([from, page]) => [
+      [...this.#others].map(([from, record]) => [
         formatPeerName(from),
-        Buffer.from(page).toString('base64'),
+        Buffer.from(record).toString('base64'),
       ]),
     );
   }

@@ -1,5 +1,6 @@
 /**
- * The HTTP routes for the dashboard's files and data. The code behind them is loaded on first use.
+ * The HTTP routes for the dashboard's static files and JSON data. The modules that implement them
+ * are imported on first use.
  */
 import { ApiPath } from '../api/http-paths.js';
 import { OverviewEndpoints } from '../api/overview.js';
@@ -33,7 +34,7 @@ const FILES: readonly (readonly [path: string, file: DashboardFile, type: string
 /** The sources from which the overview is built. */
 export interface OverviewSources {
   readonly report: () => Promise<Report>;
-  /** Returns the result of the readiness probe. If it fails, `text` is the reason. */
+  /** Returns the result of the readiness probe. If the router is not ready, `text` explains why. */
   readonly readiness: () => Promise<{ readonly ok: boolean; readonly text: string }>;
   readonly attachments: () => Promise<readonly AttachmentView[]>;
 }
@@ -54,7 +55,7 @@ function pageRoutes(): Route[] {
       const text = await readDashboardFile(file);
       reply.setHeader('Content-Security-Policy', POLICY);
       reply.setHeader('Referrer-Policy', 'no-referrer');
-      // Prevent browsers from using a cached page with an upgraded router.
+      // Prevent browsers from showing a stale cached page after the router is upgraded.
       reply.setHeader('Cache-Control', 'no-cache');
       return sendResponse(reply, 200, type, text);
     },

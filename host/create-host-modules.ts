@@ -21,7 +21,8 @@ export interface HostModulesOptions {
    */
   readonly hostNetnsPath?: string;
   /**
-   * The IPv6 prefix (`--ipalloc-range6`), ignored if the host cannot use IPv6. Defaults to none.
+   * The overlay's IPv6 prefix (`--ipalloc-range6`). It is ignored if the host cannot use IPv6. By
+   * default there is no IPv6 prefix.
    */
   readonly ipv6Range?: Cidr | null;
   /** The bridge MTU, or null to keep the MTU of an existing bridge. */

@@ -72,7 +72,10 @@ export class HostNetwork {
   /** The writer for all of the host's nftables tables. */
   readonly filter: FirewallWriter;
   readonly #bridge: Bridge;
-  /** Keeps br_netfilter enabled on the bridge. Null if no feature requires it. */
+  /**
+   * Keeps br_netfilter enabled on the bridge. It is null if no feature needs bridged packets to be
+   * filtered.
+   */
   readonly #netfilter: BridgeNetfilter | null;
   readonly #snooping = new MulticastSnooping();
   readonly #aliases = new PortAliasRestorer();
@@ -84,8 +87,8 @@ export class HostNetwork {
   readonly #options: HostNetworkOptions;
   readonly #deps: HostDeps;
   /**
-   * A hook that repairs the overlay port used for kernel forwarding. Returns whether a repair was
-   * needed.
+   * A callback that repairs the VXLAN device used for kernel forwarding. It returns whether a
+   * repair was needed.
    */
   repairKernelPort: () => boolean = () => false;
   readonly #fullTables = new KernelTableMonitor();
@@ -190,7 +193,9 @@ export class HostNetwork {
     return this.#queue.run(() => this.#bridge.attachTap(kernelPort));
   }
 
-  /** Sets the callback for when the kernel port is deleted and the TAP device takes over. */
+  /**
+   * Sets the callback that runs when the VXLAN device is deleted and the TAP device replaces it.
+   */
   set onKernelPortLost(listener: () => void) {
     this.#bridge.onKernelPortLost = listener;
   }
@@ -203,9 +208,9 @@ export class HostNetwork {
   }
 
   /**
-   * Assigns an overlay address to the host. Repeating the call only updates the options.
-   * `automatic` marks an address that the user did not request, and never modifies an existing
-   * exposure.
+   * Assigns an overlay address to the host. If the address is already assigned, only its options
+   * are updated. `automatic` means that the router chose the address rather than the user; an
+   * automatic request never changes an existing assignment.
    * @throws {RequestError} `network-taken` if the network conflicts with a host route.
    */
   expose(
@@ -227,7 +232,7 @@ export class HostNetwork {
     });
   }
 
-  /** Removes an exposed address from the host. Idempotent. */
+  /** Removes an overlay address from the host (`weave hide`). Idempotent. */
   hide(cidr: string): Promise<void> {
     return this.#queue.run(async () => {
       await this.#exposures.hide(cidr);
@@ -251,8 +256,8 @@ export class HostNetwork {
   }
 
   /**
-   * Sets the underlay addresses of the other hosts. ICMP errors from workloads about these
-   * addresses are dropped.
+   * Sets the underlay addresses of the other hosts. The firewall drops ICMP errors that workloads
+   * send about these addresses.
    */
   setNeighbours(addresses: readonly Ip[]): void {
     this.#exposures.setNeighbours(addresses);
@@ -276,8 +281,8 @@ export class HostNetwork {
   }
 
   /**
-   * Repairs any drift from the desired state, and returns whether there was any. Called every few
-   * seconds.
+   * Restores the host's network configuration if another program has changed it. Returns whether
+   * anything was repaired. Call this every few seconds.
    */
   reconcile(nowMs = this.#deps.env.clock.nowMs()): Promise<boolean> {
     return this.#queue.run(() => this.#reconcile(nowMs));
@@ -324,8 +329,8 @@ export class HostNetwork {
   }
 
   /**
-   * The reason why this host must receive all multicast regardless of IGMP reports, or null if
-   * there is none. It is a sentence fragment, and is updated by `reconcile`.
+   * The reason why this host must receive all multicast traffic regardless of IGMP reports, or null
+   * if IGMP snooping can be relied on. `reconcile` updates the value.
    */
   get floodMulticastReason(): string | null {
     return this.#snooping.hasLegacyContainers ? 'it has containers attached by Weave Net 2' : null;
@@ -343,7 +348,10 @@ export class HostNetwork {
     });
   }
 
-  /** The reason why network policies are not enforced between local pods, or null if they are. */
+  /**
+   * The reason why network policies cannot be enforced between local pods, or null if they can be
+   * enforced.
+   */
   get policyProblem(): string | null {
     return this.#netfilter?.problem ?? null;
   }

@@ -1,4 +1,7 @@
-/** The entry point of the host network: the bridge, the firewall and the host's overlay addresses. */
+/**
+ * The entry point of the host network feature, which manages the bridge, the firewall and the
+ * host's overlay addresses.
+ */
 import type { Feature } from '../api/feature.js';
 import type { ContainerEngines } from '../core/containers.js';
 import type { Env } from '../core/env.js';
@@ -25,9 +28,9 @@ export { hostLeftovers, listLeftovers, removeLeftovers } from './leftovers.js';
 export { DEFAULT_TAP_NAME, KERNEL_PORT_NAME } from './linux/interface-names.js';
 export { StateLock } from './state-lock.js';
 
-/** The host's own options, and the settings of other features that affect the firewall. */
+/** The host network's options, plus the settings of other features that affect the firewall. */
 export interface HostConfig extends HostOwnConfig {
-  /** The mesh port. */
+  /** The port for connections between routers (`--port`). */
   readonly port: number;
   readonly http: ListenAddress | null;
   readonly status: ListenAddress | null;
@@ -43,7 +46,10 @@ export interface HostFeatureDeps {
   readonly env: Env;
   readonly store: StoredState<HostState>;
   readonly engines: ContainerEngines;
-  /** Chooses the peer name, given the MAC address of the bridge, or null if there is no bridge. */
+  /**
+   * Chooses the local peer name. `bridgeMac` is the existing bridge's MAC address, or null if there
+   * is no bridge yet.
+   */
   readonly chooseName: (bridgeMac: Mac | null) => PeerName;
 }
 
@@ -56,13 +62,15 @@ export interface HostFeature extends Feature {
   hasBridge(): boolean;
   /**
    * Starts the periodic checks that repair the bridge and the firewall.
-   * @param onChecked Called after each check with the reason why multicast snooping cannot be
-   *   relied on, or null if it can.
+   * @param onChecked Called after each check. Its argument is the reason why this host must receive
+   *   all multicast traffic, or null if IGMP snooping is reliable.
    */
   watch(onChecked: (floodMulticastReason: string | null) => void): void;
 }
 
-/** Creates the feature. Nothing on the host changes until `host.setUpBridge` is called. */
+/**
+ * Creates the host network feature. The host is not modified until `host.setUpBridge` is called.
+ */
 export function createHost(config: HostConfig, deps: HostFeatureDeps): HostFeature {
   const { bridge, mtu, procPath } = config;
   const { env, engines } = deps;
@@ -116,7 +124,8 @@ function networkOptions(
     filtersBridge: expectNpc || config.kubernetes?.isSecond === false,
     trustedSubnets: config.trustedSubnets,
     exposureStore: {
-      // Read on demand, because the previous router may change them until it has handed over.
+      // Read the addresses on demand, because the previous router process can change them until the
+      // handover.
       read: () => store.state.exposures,
       write: (exposures) => store.update({ exposures: [...exposures] }),
     },

@@ -50,15 +50,19 @@ import { describeUnderlayRoutes } from './linux/underlay-routes.js';
 export interface Leftover {
   /** A human-readable name for this kind of resource. */
   readonly description: string;
-  /** Returns a description of each existing instance, including duplicates. */
+  /**
+   * Returns a description of each resource of this kind that exists on the host, including
+   * duplicates.
+   */
   find(): readonly string[];
-  /** Removes all instances. */
+  /** Removes all resources of this kind. */
   remove(): unknown;
 }
 
 /**
- * Returns the kinds of resources to remove, in removal order. This includes every `vethwe*`
- * interface, even those created by Weave Net 2, but not Weave Net 2's iptables rules.
+ * Returns the kinds of host resources that `weave reset` removes, in removal order. All `vethwe*`
+ * interfaces are included, even if Weave Net 2 created them. Weave Net 2's iptables rules are not
+ * included.
  */
 export function hostLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
   const root = hostRootForNetns(deps.netns.host.inode);
@@ -72,7 +76,7 @@ export function hostLeftovers(bridge: string, deps: HostDeps): readonly Leftover
 const TABLES: readonly TableName[] = [
   { family: 'ip', name: NFT_TABLE },
   { family: 'ip6', name: NFT_TABLE },
-  // The probe tables remain if the router is killed during a trace.
+  // The firewall probe tables are left behind if the router is killed during `weave trace`.
   { family: 'ip', name: PROBE_TABLE },
   { family: 'ip6', name: PROBE_TABLE },
   { family: 'inet', name: NPC_NFT_TABLE },
@@ -86,7 +90,7 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] 
   const { nft, netns } = deps;
   const { host } = netns;
   const chains = (): readonly ListedChain[] => nft.listChains(host);
-  const isOurs = ({ name }: ListedChain): boolean => name.startsWith(acceptChainPrefix(bridge));
+  const isManaged = ({ name }: ListedChain): boolean => name.startsWith(acceptChainPrefix(bridge));
   const tables = (): string[] =>
     TABLES.filter((table) => nft.fingerprint(host, [table]) !== '').map(
       ({ family, name }) => `${family} ${name}`,
@@ -96,10 +100,11 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] 
       description: 'rules in other firewalls',
       find: () =>
         chains()
-          .filter(isOurs)
+          .filter(isManaged)
           .flatMap((chain) => toChainRef(chain)?.key ?? []),
       remove: async () => {
-        for (const own of chains().filter(isOurs)) await removeAcceptChain(own, chains(), deps);
+        for (const acceptChain of chains().filter(isManaged))
+          await removeAcceptChain(acceptChain, chains(), deps);
       },
     },
     {
@@ -119,11 +124,11 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] 
 function kernelLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
   const { ip, netns, sysctl } = deps;
   const { host } = netns;
-  const isOurs = ({ name, group }: LinkState): boolean =>
+  const isManaged = ({ name, group }: LinkState): boolean =>
     name === bridge ||
     name.startsWith(INTERFACE_PREFIX) ||
     [HOST_PORT_GROUP, WORKLOAD_PORT_GROUP].includes(group);
-  const links = (): LinkState[] => ip.links(host).filter(isOurs);
+  const links = (): LinkState[] => ip.links(host).filter(isManaged);
   const limits = () => restoredNeighbourLimits((key) => sysctl.read(host, key));
   return [
     {
@@ -145,7 +150,8 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
       remove: async () => {
         const all = ip.links(host);
         const found = all.find(({ name }) => name === bridge);
-        // Remove the rules inside workloads first, because workloads are found through their ports.
+        // Remove the nftables rules inside workloads first, because the workloads cannot be found
+        // once their bridge ports are deleted.
         const workloads = { require: () => ({ bridge: found as LinkState, links: all }) };
         if (found !== undefined) await new AttachmentScanner(workloads, deps).removeRules();
         const ends = await Promise.allSettled(links().map(({ index }) => ip.remove(index)));
@@ -160,11 +166,17 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly Leftover[] {
   ];
 }
 
-/** Returns the resources in the host's file system, which is mounted at `root`. */
+/**
+ * Returns the kinds of files that the router creates on the host. `root` is the mount point of the
+ * host's file system.
+ */
 function fileLeftovers(root: string): readonly Leftover[] {
   const hosts = (): string => resolveHostPath(root, HOSTS_FILE);
   const sockets = Object.values(PLUGIN_SOCKETS);
-  /** The symlink that enables the service. Its location follows from the unit's `WantedBy`. */
+  /**
+   * The symlink that enables the systemd service. The path is determined by the unit's `WantedBy`
+   * setting.
+   */
   const unit = '/etc/systemd/system/multi-user.target.wants/weave.service';
   return [
     {
@@ -224,10 +236,10 @@ const files = (
   },
 });
 
-const filesIn = (directory: string, isOurs: (name: string) => boolean): string[] =>
+const filesIn = (directory: string, isManaged: (name: string) => boolean): string[] =>
   existsSync(directory)
     ? readdirSync(directory)
-        .filter(isOurs)
+        .filter(isManaged)
         .map((name) => join(directory, name))
     : [];
 
@@ -240,7 +252,8 @@ function linkTarget(path: string): string {
 }
 
 /**
- * Error codes that mean that the kernel lacks a feature, in which case there is nothing to remove.
+ * Error codes that indicate a missing kernel feature. If the feature is missing, there is nothing
+ * to remove.
  */
 const NO_SUCH_FEATURE = ['EPROTONOSUPPORT', 'EAFNOSUPPORT', 'EOPNOTSUPP', 'EINVAL'];
 
@@ -259,15 +272,15 @@ function found({ description: what, find }: Leftover): readonly string[] {
 }
 
 /**
- * Returns one line for each existing resource.
+ * Returns a description of each resource that the router has left on the host.
  * @throws {WeaveError} `leftovers-unknown` if any kind of resource cannot be listed.
  */
 export const listLeftovers = (leftovers: readonly Leftover[]): string[] =>
   leftovers.flatMap((leftover) => found(leftover).map((one) => `${leftover.description}: ${one}`));
 
 /**
- * Removes all resources. Returns an error message for each kind that could not be listed or
- * removed.
+ * Removes the resources that the router has left on the host. Returns an error message for each
+ * kind of resource that could not be listed or removed.
  */
 export async function removeLeftovers(leftovers: readonly Leftover[]): Promise<string[]> {
   const problems: string[] = [];

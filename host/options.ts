@@ -1,6 +1,6 @@
 /**
- * The options of the host network, and their configuration. They form several tables because
- * `--help` lists them in different places.
+ * Defines the command-line options of the host network and builds their configuration. The options
+ * are split into several tables because `--help` lists them under different headings.
  */
 import { DEFAULT_BRIDGE_NAME } from '../api/host-resources.js';
 import { DEFAULT_MTU } from '../core/limits.js';
@@ -15,8 +15,9 @@ import {
 } from '../core/option-spec.js';
 
 /**
- * Accepts only the default bridge name, which Weave Net 2's script always passes. The name is fixed
- * because network manager configuration, firewall advice and offline commands depend on it.
+ * The parser for `--weave-bridge`. It accepts only the default name, which Weave Net 2's script
+ * always passes. The bridge name is fixed because network manager configuration, suggested firewall
+ * commands and `weave reset` depend on it.
  */
 const bridgeName = parsedString(
   `"${DEFAULT_BRIDGE_NAME}", the only supported bridge name`,
@@ -71,7 +72,7 @@ export function buildHostConfig(values: HostValues) {
     bridge: values['weave-bridge'],
     /** The MTU in bytes. If null, an existing bridge keeps its MTU and a new bridge gets 1376. */
     mtu: values.mtu === 0 ? null : values.mtu,
-    /** Whether Kubernetes pods may only send from their own addresses. */
+    /** Whether Kubernetes pods are restricted to their assigned source addresses. */
     portSecurity: values['port-security'] === 'pods',
     /** Whether workloads may send router advertisements and DHCPv6 replies. */
     allowsIpv6Routers: values['allow-ipv6-routers'],

@@ -12,7 +12,10 @@ import type { Clock } from '../core/clock.js';
 import { errorCode, errorText, WeaveError } from '../core/errors.js';
 import { tryLock } from '../sys/file-lock.js';
 
-/** The polling interval. On average, half of it is added to the downtime of an upgrade. */
+/**
+ * How often to retry the lock. On average, half of this interval is added to the downtime of an
+ * upgrade.
+ */
 const POLL_MS = 10;
 
 const UNWRITABLE_CODES: ReadonlySet<string> = new Set(['EROFS', 'ENOSPC', 'EDQUOT']);
@@ -26,6 +29,7 @@ export class StateLock {
   #fd: number | null = null;
 
   /**
+   * Creates the lock without acquiring it.
    * @param options.dbPrefix The value of `--db-prefix`. The lock file's path is this prefix
    *   followed by `lock`.
    */

@@ -1,9 +1,12 @@
-/** The key of `state.json` that belongs to the host network. */
+/** The host network's section of `state.json`. */
 import { z } from 'zod';
 import { parseCidr } from '../core/ip.js';
 
 export const hostState = z.object({
-  /** The host's own overlay addresses, or null if none were chosen yet. See routes/exposures.ts. */
+  /**
+   * The host's overlay addresses, or null if the host has never been assigned any. See
+   * routes/exposures.ts.
+   */
   exposures: z
     .array(z.object({ cidr: z.string(), masquerade: z.boolean(), automatic: z.boolean() }))
     .nullable()
@@ -13,8 +16,10 @@ export const hostState = z.object({
 export type HostState = z.infer<typeof hostState>;
 
 /**
- * Drops the entries that cannot be parsed, for example after a manual edit.
- * @param isReadable Runs a check, and logs a warning and returns false if it throws.
+ * Returns the stored state without any addresses that cannot be parsed, for example after a manual
+ * edit.
+ * @param isReadable Runs a validation function. If the function throws, it logs a warning and
+ *   returns false.
  */
 export function validHostState(
   { exposures }: HostState,

@@ -1,5 +1,5 @@
 /**
- * Assembles one run of the router from its features. This is the only file that knows all of them.
+ * Creates and starts the router's features. This is the only file that imports all of them.
  *
  * During an upgrade, traffic pauses from the moment the old router hands over until the new one has
  * reconnected to its peers. The start order keeps that pause short:
@@ -14,7 +14,6 @@
  *   6. Background  Start background work, such as DHCP and assigning the host's overlay address.
  *
  * Features stop in the reverse order of their registration, even after a failed start. A feature
- * whose parts start in different steps registers each part with `context.shutdown` itself.
  */
 import { resolve } from 'node:path';
 import type { Feature } from '../api/feature.js';
@@ -74,14 +73,17 @@ export interface RunningComponents {
   readonly flows: DataPlane['flows'];
 }
 
-/** The features that exist after step 2. Each later step adds its own; null means disabled. */
+/**
+ * The features that exist after startup step 2 (forwarding). Later steps extend this interface. A
+ * disabled feature is null.
+ */
 interface ForwardingParts {
   readonly found: HostFeature;
   readonly rules: AllowRules;
   readonly dataPlane: DataPlane;
   /**
-   * Whether the previous run's nftables rules are still installed, so that applying new ones can
-   * wait.
+   * Whether the previous run's nftables rules are still installed. If so, the new rules can be
+   * applied after traffic has resumed.
    */
   readonly hasOldRules: boolean;
 }
@@ -106,9 +108,12 @@ interface Parts extends MeshParts {
 }
 
 export class RouterRun {
-  /** The host network, or null until step 1 has inspected it. */
+  /** The host network feature, or null until the host has been inspected at startup. */
   host: HostFeature | null = null;
-  /** Step 1 replaces the context, because the stored state can override the allocation range. */
+  /**
+   * The run context. It is replaced during startup, because the stored state can override the
+   * allocation range.
+   */
   context: RunContext;
   readonly #deps: RunDeps;
   /** The features created so far, in start order. */
@@ -175,7 +180,8 @@ export class RouterRun {
     let hasOldRules = false;
     const prepareHost = async (): Promise<void> => {
       if (takeOver.isPending) {
-        // The probe connections before the take-over need the current password.
+        // Load the member list now, because the probe connections before the handover need the
+        // current network password.
         members.open(name);
         await preload();
       }
@@ -183,7 +189,8 @@ export class RouterRun {
       store.load();
       hasOldRules = await host.setUpBridge();
       await rules.start();
-      // A new host has no traffic to interrupt yet, so the slow work can be done now.
+      // On a first start there is no traffic to interrupt, so do the slow setup now instead of
+      // later.
       if (!hasOldRules) await Promise.all([host.setUpRules(), preload()]);
     };
     const { onEnd } = this.#deps;
@@ -204,7 +211,7 @@ export class RouterRun {
     this.#use('peers', peers);
     const { peering, members } = peers;
     const { mesh } = peering;
-    const knowsOthers = (): boolean => peering.isInitialSyncDone();
+    const isSynced = (): boolean => peering.isInitialSyncDone();
 
     const multicast = createMulticast(name, {
       env,
@@ -216,7 +223,7 @@ export class RouterRun {
     });
     this.#use('multicast groups', multicast);
     const roundTrips = subscribeToRoundTrips(mesh, env);
-    const lans = createLanGateway(config, { ...shared, mesh, isSynced: knowsOthers });
+    const lans = createLanGateway(config, { ...shared, mesh, isSynced });
     this.#use('LAN gateway', lans);
 
     const sections = [cniSection, dockerSection];
@@ -235,7 +242,7 @@ export class RouterRun {
       machines,
       nickname,
     };
-    rules.connect(mesh, residents, knowsOthers);
+    rules.connect(mesh, residents, isSynced);
     return { ...parts, peers, multicast, roundTrips, lans, workloads, membership };
   }
 
@@ -362,7 +369,10 @@ export class RouterRun {
     this.#deps.onEnd(null);
   }
 
-  /** Implements `weave reset`. Returns the path prefix of the files that the next stop deletes. */
+  /**
+   * Implements `weave reset`. Returns the path prefix of the state files, which are deleted when
+   * the router stops.
+   */
   async #reset(parts: Parts): Promise<string> {
     const { found, rules, dataPlane, peers, lans, workloads, policies, docker } = parts;
     workloads.stopExposing();

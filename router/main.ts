@@ -41,11 +41,16 @@ import { raiseControlThreadPriority } from './process/thread-priority.js';
 import type { Router } from './router.js';
 import { checkStateFiles } from './state/check-state-files.js';
 
-/** The exit code after a hand-over, which tells the service manager not to restart this process. */
+/**
+ * The exit code after a handover to a new router process. It tells the service manager not to
+ * restart this process.
+ */
 const HANDED_OVER_EXIT_CODE = 4;
-/** The process exits after this time even if the shutdown has not finished. */
+/**
+ * The shutdown timeout. The process exits after this time even if the shutdown has not finished.
+ */
 const STOP_TIMEOUT_MS = 10_000;
-/** One malloc arena for the control threads, and one for the data plane threads. */
+/** The number of malloc arenas: one for the control threads and one for the data plane threads. */
 const MALLOC_ARENAS = 2;
 
 async function run(first: LoadedConfig): Promise<void> {
@@ -53,8 +58,8 @@ async function run(first: LoadedConfig): Promise<void> {
   const logFile = LogFile.ofThisProcess();
   const log = new SwitchableLogger(createLog(first.config));
   const health = new Health({ clock: systemClock, log });
-  // Handle SIGHUP early. Startup takes a second or two, and the default action would kill the
-  // process.
+  // Install the SIGHUP handler early. Startup takes a second or two, and an unhandled SIGHUP would
+  // kill the process.
   let hasHungUp = false;
   let hangUp = (): void => {
     hasHungUp = true;
@@ -68,14 +73,14 @@ async function run(first: LoadedConfig): Promise<void> {
     log.error('failed to start the router', { code: 'requirement-unmet', error: unmet });
     process.exit(1);
   }
-  const lastFault = new ExitReasonRecorder(first.config.dbPrefix);
+  const exitReason = new ExitReasonRecorder(first.config.dbPrefix);
   limitArenas(MALLOC_ARENAS);
   raiseControlThreadPriority(log);
   let node: KubernetesNode | null = null;
   let router: Router | null = null;
   const end = (code: number, why: string | null = null): void => {
     const exit = (): void => {
-      lastFault.ended(why);
+      exitReason.ended(why);
       process.exit(code);
     };
     setTimeout(exit, STOP_TIMEOUT_MS).unref();
@@ -84,7 +89,7 @@ async function run(first: LoadedConfig): Promise<void> {
   handleSignals(log, end, async () => await node?.waitForReplacement());
   try {
     checkStateFiles(first.config.dbPrefix, log);
-    lastFault.starting();
+    exitReason.starting();
     const env = { clock: systemClock, random: systemRandom, log, health };
     node = await prepareKubernetes(first.config, { env, processEnv: given.env });
     const read = node === null ? first : readWith(node.variables);
@@ -105,10 +110,10 @@ async function run(first: LoadedConfig): Promise<void> {
       version,
       processEnv: given.env,
       kubernetes: node,
-      onEnd: (fault) => {
-        if (fault === null) log.info('stopping: requested over the control API');
-        else log.error('stopping: a component has failed', { code: 'part-lost', error: fault });
-        end(fault === null ? 0 : 1, fault);
+      onEnd: (failure) => {
+        if (failure === null) log.info('stopping: requested over the control API');
+        else log.error('stopping: a component has failed', { code: 'part-lost', error: failure });
+        end(failure === null ? 0 : 1, failure);
       },
       onHandOver: () => {
         log.info('stopping: handing over to another router');
@@ -137,12 +142,12 @@ async function run(first: LoadedConfig): Promise<void> {
     if (hasHungUp) hangUp();
     await started.start();
     log.info('ready');
-    lastFault.running();
+    exitReason.running();
     reload.allow();
   } catch (error) {
     const text = describeStartFailure(error, first.config);
     log.error('failed to start the router', { code: errorCode(error), error: text });
-    lastFault.ended(text);
+    exitReason.ended(text);
     process.exit(1);
   }
 }
@@ -221,7 +226,8 @@ async function main(): Promise<void> {
       process.stdout.write(request.stdout);
       writeToStandardError(request.stderr, request.code === 0 ? 'info' : 'error');
       process.exitCode = request.code;
-      // Record the error for `weave doctor`, unless this was only a configuration check.
+      // Record the startup error for `weave doctor`, unless the process was run with
+      // `--check-config`.
       if (request.code !== 0 && !given.argv.includes('--check-config')) {
         new ExitReasonRecorder(DEFAULT_DB_PREFIX).ended(request.stderr.trim());
       }

@@ -6,10 +6,11 @@ import type { RunContext } from './run-context.js';
 import { importLegacyDatabase } from './state/legacy/import-database.js';
 
 /**
- * Loads the stored state and registers the shutdown steps that write it. On the first start, it
- * imports the database of Weave Net 2. With `--take-over`, the old router still holds the lock and
- * may change the state, so the caller must load it again after `takeOver.finish()`.
- * @param isReset Returns whether `weave reset` has run, in which case shutdown deletes the files.
+ * Loads the stored state and registers the shutdown steps that save it. On the first start, the
+ * Weave Net 2 database is imported. With `--take-over`, the old router still holds the lock and may
+ * change the state, so the caller must reload the state after `takeOver.finish()`.
+ * @param isReset Returns whether `weave reset` has run. If so, the state files are deleted on
+ *   shutdown.
  */
 export async function openState(
   { config, env, store, members, shutdown }: RunContext,
@@ -20,7 +21,7 @@ export async function openState(
   // The lock is released last, so that the next router sees the fully written state.
   shutdown.add('state lock', () => takeOver.release());
   shutdown.add('state removal after reset', () => {
-    // `weave reset` checks afterwards whether any files are left.
+    // Errors need no handling here, because `weave reset` checks for remaining files afterwards.
     if (isReset()) removeStateFiles(dbPrefix);
   });
   shutdown.add('stored state', () => store.flush());

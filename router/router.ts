@@ -23,13 +23,14 @@ export class Router {
   #run: RouterRun;
   #isStopping = false;
   /**
-   * The host that won a peer name conflict. If it is set, the router must restart under a new name.
+   * The other host in a peer name conflict that this host lost, or null if there is no conflict. If
+   * set, the router must restart under a new name.
    */
   #nameOwner: PeerNameOwner | null = null;
   /** The started components, or null until the router is ready. */
   #running: RunningComponents | null = null;
 
-  constructor({ config, args: words, password, passwordFile }: LoadedConfig, deps: RouterDeps) {
+  constructor({ config, args, password, passwordFile }: LoadedConfig, deps: RouterDeps) {
     const { log, random, health, version } = deps;
     const { dbPrefix } = config;
     const env = { clock: systemClock, random, log, health, scheduler: new Scheduler(health) };
@@ -37,7 +38,7 @@ export class Router {
     this.#deps = deps;
     this.#context = {
       config: { ...config, ciphers: usableCiphers(config.ciphers) },
-      args: words,
+      args,
       hasPassword: password !== null,
       version,
       env,
@@ -74,12 +75,15 @@ export class Router {
     return this.#run.stop();
   }
 
-  /** Replaces the peers from the configuration. It has no effect until the router is ready. */
+  /**
+   * Updates the connection targets to match the configured peer list. This has no effect until the
+   * router is ready.
+   */
   async setPeers(peers: readonly string[]): Promise<void> {
     await this.#running?.peering.setPeers(peers);
   }
 
-  /** Returns whether this is the network's current password or one of its previous passwords. */
+  /** Returns whether `password` is the current network password or a previous one. */
   isOwnPassword(password: Uint8Array): boolean {
     return this.#context.members.isKnownPassword(password);
   }

@@ -26,7 +26,7 @@ export interface RouterDeps {
    * component fails.
    */
   readonly onEnd: (fault: string | null) => void;
-  /** Called when another router requests a hand-over. */
+  /** Called when a new router process requests a handover. */
   readonly onHandOver: () => void;
   readonly health: Health;
 }
@@ -41,15 +41,15 @@ export interface RunDeps extends RouterDeps {
 
 export interface RunContext {
   readonly config: RouterConfig;
-  /** The given options as command-line arguments, without the password and the peers. */
+  /** The user's options as command-line arguments, without the password and the peers. */
   readonly args: readonly string[];
-  /** Whether a password is configured. The network may since have rotated to a newer password. */
+  /** Whether a network password is configured. */
   readonly hasPassword: boolean;
   /** The router version. */
   readonly version: string;
   readonly env: Env;
   readonly store: StateStore;
   readonly members: MembersStore;
-  /** Each component registers its cleanup here. */
+  /** The list of shutdown steps. Each component registers its own step when it starts. */
   readonly shutdown: Shutdown;
 }

@@ -40,24 +40,21 @@ import {
 const INTERVAL_MS = 3_000;
 const HIDDEN_INTERVAL_MS = 30_000;
 const HISTORY_INTERVAL_MS = 60_000;
-/**
- * Maximum number of problems listed. Hosts with further problems appear at the top of the host
- * table.
- */
+/** Maximum number of entries in the problem list. */
 const MAX_PROBLEMS = 6;
 const MAX_OWN_WORKLOADS = 25;
 const MAX_EVENTS = 8;
 const ICON_COLOURS = { ok: '%230b7a75', warning: '%23b26a00', fault: '%23c4262e' };
 
 const search = elementById('search') as HTMLInputElement;
-const place = elementById('map-place');
+const mapContainer = elementById('map-place');
 const map = svgElement('svg', {
   id: 'map',
   role: 'listbox',
   'aria-label': 'Hosts; use the arrow keys to navigate',
 });
 const matrix = new RttMatrix(showPair);
-place.append(map, matrix.canvas);
+mapContainer.append(map, matrix.canvas);
 let overview: Overview | null = null;
 /** The selected host's peer name, or its address if the name is unknown. */
 let chosen: string | null = null;
@@ -87,7 +84,7 @@ function render(): void {
   showSummary(overview);
   const isLarge = hosts.length > MAX_MAP_HOSTS;
   const state = {
-    width: place.clientWidth,
+    width: mapContainer.clientWidth,
     chosen: index < 0 ? null : index,
     rates,
     found: wanted === '' ? null : found,
@@ -120,8 +117,8 @@ function render(): void {
   const listed = groups.filter(({ group, from, to }) => matches(group, ...from, ...to));
   fillTable('groups', listed, groupRow, 'No matching groups');
   fillTable('drops', drops, dropRow, 'None');
-  const news = events.filter(({ host, text }) => matches(host, text));
-  fillTable('events', news, eventRow, 'No events yet', MAX_EVENTS);
+  const matchingEvents = events.filter(({ host, text }) => matches(host, text));
+  fillTable('events', matchingEvents, eventRow, 'No events yet', MAX_EVENTS);
   elementById('removed').hidden = removed.length === 0;
   elementById('removed').textContent = `Removed from the network: ${removed.join(', ')}`;
   showDetails(index);
@@ -162,17 +159,17 @@ function showSummary(now: Overview): void {
   const { summary, problems, hosts } = now;
   const [self] = hosts;
   const title = elementById('summary');
-  // Setting the same text again would make screen readers repeat it.
+  // Only update the summary when it changes, because screen readers announce every update.
   if (title.textContent !== summary.text) title.textContent = summary.text;
   title.className = summary.level;
   document.title = `${summary.text} · Weave Net`;
   const dot = `<circle cx='4' cy='4' r='4' fill='${ICON_COLOURS[summary.level]}'/>`;
   const icon = `<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 8 8'>${dot}</svg>`;
   elementById('icon').setAttribute('href', `data:image/svg+xml,${icon}`);
-  const own = [self?.address, self?.dnsName].flatMap((text) =>
+  const ownItems = [self?.address, self?.dnsName].flatMap((text) =>
     text == null ? [] : copyButton(text),
   );
-  updateChildren(elementById('own'), [htmlElement('span', {}, self?.nickname ?? ''), ...own]);
+  updateChildren(elementById('own'), [htmlElement('span', {}, self?.nickname ?? ''), ...ownItems]);
   const lines = [summaryStatistics(hosts), summaryNotes(now)].filter((line) => line.length > 0);
   updateChildren(
     elementById('facts'),
@@ -187,7 +184,8 @@ function showSummary(now: Overview): void {
     return problemItem(problem, [names ?? hostButton(hosts[first], first, `problem-${at}`)]);
   });
   const isTruncated = problems.length > items.length;
-  const rest = 'More problems are not shown. The affected hosts are at the top of the host table.';
+  const rest =
+    'Some problems are not shown. The affected hosts are listed at the top of the host table.';
   updateChildren(elementById('problems'), [
     ...items,
     ...(isTruncated ? [htmlElement('li', { class: 'note' }, rest)] : []),
@@ -217,7 +215,7 @@ function summaryStatistics(hosts: readonly OverviewHost[]): string[] {
  */
 function summaryNotes(now: Overview): string[] {
   const slow = [...distances.slow];
-  const faulty = now.hosts.flatMap((host, index) => (hasRecovered(host) ? index : []));
+  const recovered = now.hosts.flatMap((host, index) => (hasRecovered(host) ? index : []));
   const versions = countVersions(now.hosts).map(
     ([version, count]) => `${version} (${hostsText(count)})`,
   );
@@ -228,7 +226,7 @@ function summaryNotes(now: Overview): string[] {
         now,
         slow.map(([at]) => at),
       )} (${slow.length > 1 ? 'up to ' : ''}${slowest})`,
-    faulty.length > 0 && `Recovered in the last hour: ${formatHostList(now, faulty)}`,
+    recovered.length > 0 && `Recovered in the last hour: ${formatHostList(now, recovered)}`,
     versions.length > 1 && `Versions differ: ${versions.join(', ')}`,
   ].filter((note) => note !== false);
 }
@@ -242,10 +240,10 @@ function showDetails(index: number): void {
   const { linkCount, fault, addressesInUse, uptimeSeconds } = host;
   const hour = history.hosts[name ?? ''];
   const rate = rates.get(name) ?? null;
-  const own = (overview?.workloads ?? []).filter((workload) => workload.host === index);
-  const names = own.slice(0, MAX_OWN_WORKLOADS).map((one) => `${one.name} (${one.address})`);
+  const ownItems = (overview?.workloads ?? []).filter((workload) => workload.host === index);
+  const names = ownItems.slice(0, MAX_OWN_WORKLOADS).map((one) => `${one.name} (${one.address})`);
   const size = path?.mtu == null ? '' : `, MTU ${path.mtu}`;
-  const facts: readonly (readonly [string, Node | string | null])[] = [
+  const properties: readonly (readonly [string, Node | string | null])[] = [
     ['Problem', fault || null],
     ['Address', address && copyButton(address)],
     ['DNS name', dnsName && copyButton(dnsName)],
@@ -268,7 +266,7 @@ function showDetails(index: number): void {
     htmlElement(
       'dl',
       {},
-      ...facts.flatMap(([term, text]) =>
+      ...properties.flatMap(([term, text]) =>
         text === null ? [] : [htmlElement('dt', {}, term), htmlElement('dd', {}, text)],
       ),
     ),
@@ -283,7 +281,8 @@ async function fetchJson<Reply>({ path }: GetEndpoint<object, Reply>): Promise<R
 }
 
 async function refresh(): Promise<void> {
-  // A background tab polls less often to reduce load, but still keeps its title up to date.
+  // A background tab polls less often to reduce load. It still polls so that the tab title stays
+  // current.
   const isThrottled = document.hidden && performance.now() - lastMs < HIDDEN_INTERVAL_MS;
   if (isThrottled && overview !== null) return void setTimeout(refresh, INTERVAL_MS);
   try {
@@ -360,7 +359,7 @@ document.addEventListener('keydown', (event) => {
   }
 });
 search.addEventListener('input', render);
-// The matrix is a canvas, so it must be redrawn when the colour scheme changes.
+// Redraw when the colour scheme changes, because CSS does not restyle the matrix canvas.
 matchMedia('(prefers-color-scheme: dark)').addEventListener('change', render);
-new ResizeObserver(render).observe(place);
+new ResizeObserver(render).observe(mapContainer);
 void refresh();

@@ -1,5 +1,6 @@
 /**
- * Draws a connection's last hour: a sparkline for the host table, and charts for the selected host.
+ * Draws the last hour of a connection's history as a sparkline in the host table, and as full
+ * charts for the selected host.
  */
 import type { HostHistory } from '../../api/overview.js';
 import { formatBitRate, formatLatency } from '../../api/overview-format.js';

@@ -33,7 +33,7 @@ const MARGIN_PX = 50;
  */
 export function layOutMap(count: number, widthPx: number, labelWidthPx: number): MapLayout {
   const radius = Math.min(Math.max(widthPx / 2 - labelWidthPx, 40), 190);
-  // Two hosts are placed side by side.
+  // If there are exactly two hosts, place them side by side.
   const start = count === 2 ? -Math.PI : -Math.PI / 2;
   const places = Array.from({ length: count }, (_, index): HostPosition => {
     const angle = start + (2 * Math.PI * index) / count;

@@ -10,7 +10,10 @@ import {
 import { svgElement, updateChildren } from './elements.js';
 import { type HostPosition, LABEL_GAP_PX, layOutMap } from './layout.js';
 
-/** The curvature of connection lines. Smaller values bend them further towards the centre. */
+/**
+ * Controls the curvature of connection lines. Smaller values bend the lines further towards the
+ * centre of the map.
+ */
 const BEND = 0.4;
 /** The minimum and maximum width of a host's label. */
 const MIN_NAME_PX = 80;
@@ -101,8 +104,8 @@ function nextHost([from, to]: readonly HostPosition[]): Element[] {
 }
 
 /**
- * Returns a host's marker. The shape shows the health level, so that it does not depend on colour
- * alone.
+ * Returns the SVG marker for a host. Each health level has its own shape, for users who cannot
+ * distinguish the colours.
  */
 export function statusMarker(level: string, state: string): Element[] {
   if (level === 'fault') return [svgElement('path', { class: 'mark', d: 'M-5 -5L5 5M5 -5L-5 5' })];

@@ -8,7 +8,10 @@ import { formatLatency, HOST_STATE_LABELS } from '../../api/overview-format.js';
 import { truncateToWidth } from './map.js';
 import type { RttTable } from './rtt-table.js';
 
-/** Above this number of hosts, only the local, unhealthy and slow hosts are labelled. */
+/**
+ * In networks with more hosts than this, the matrix labels only the local host and any unhealthy or
+ * slow hosts.
+ */
 const MAX_NAMED = 50;
 const MAX_HIGHLIGHTED = 12;
 const NAME_PX = 88;
@@ -73,12 +76,12 @@ export class RttMatrix {
     const { length: count } = overview.hosts;
     this.#overview = overview;
     this.#state = state;
-    // Reorder only when the host count or the history changes, so that rows don't move on every
-    // poll.
-    const pages = state.distances?.records;
-    if (count !== this.#order.length || pages !== this.#orderedBy) {
+    // Reorder the rows only when the host count or the RTT history changes, so that they don't move
+    // on every poll.
+    const rttRecords = state.distances?.records;
+    if (count !== this.#order.length || rttRecords !== this.#orderedBy) {
       this.#order = orderBySite(count, this.#between);
-      this.#orderedBy = pages;
+      this.#orderedBy = rttRecords;
     }
     this.canvas.setAttribute(
       'aria-label',
@@ -94,14 +97,18 @@ export class RttMatrix {
     const [a, b] = [overview.hosts[from], overview.hosts[to]];
     if (from === to) return `${a?.nickname}: ${HOST_STATE_LABELS[a?.state ?? 'self']}`;
     const milliseconds = this.#between(from, to);
-    const own = from === 0 ? b : to === 0 ? a : undefined;
-    const { lossPercent = null, overlay = null } = own?.path ?? {};
+    const remoteHost = from === 0 ? b : to === 0 ? a : undefined;
+    const { lossPercent = null, overlay = null } = remoteHost?.path ?? {};
     const isDegraded = degradedLinks(overview).has(keyOf(from, to, overview.hosts.length));
     const gone = [a, b].find((host) => host?.level === 'fault');
     const parts = gone
       ? [`${gone.nickname} is ${HOST_STATE_LABELS[gone.state]}`]
       : [
-          own ? HOST_STATE_LABELS[own.state] : isDegraded ? 'degraded connection' : null,
+          remoteHost
+            ? HOST_STATE_LABELS[remoteHost.state]
+            : isDegraded
+              ? 'degraded connection'
+              : null,
           overlay,
           milliseconds === null ? 'not measured' : formatLatency(milliseconds),
           lossPercent === null ? null : `${lossPercent} % loss`,
@@ -226,7 +233,7 @@ const shadeOf = (milliseconds: number): number =>
 const keyOf = (from: number, to: number, count: number): number =>
   Math.min(from, to) * count + Math.max(from, to);
 
-/** Returns the keys of the degraded connections. */
+/** Returns the matrix keys (see `keyOf`) of all degraded connections. */
 function degradedLinks({ hosts, links }: Overview): ReadonlySet<number> {
   const states = new Set<number>();
   for (let at = 0; at < links.length; at += 3) {
@@ -240,8 +247,8 @@ function degradedLinks({ hosts, links }: Overview): ReadonlySet<number> {
 }
 
 /**
- * Orders hosts by nearest neighbour, so that each site appears as a pale block. Ties keep the
- * original order.
+ * Orders hosts with a greedy nearest-neighbour walk by RTT, so that hosts at the same site are
+ * adjacent in the matrix. Ties keep the input order.
  * @param distance Returns the RTT between two hosts, or null if it is unknown.
  * @returns Host indexes, starting with the local host.
  */

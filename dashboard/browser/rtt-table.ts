@@ -1,6 +1,6 @@
 /**
- * Combines the RTTs that this router measured with those that other hosts published, and finds slow
- * hosts.
+ * Combines the RTTs measured by this router with the RTTs published by other hosts, and identifies
+ * slow hosts.
  */
 import {
   decodeRoundTripTimes,
@@ -9,8 +9,8 @@ import {
 } from '../../api/overview.js';
 
 /**
- * A host is slow if its median RTT exceeds both this multiple of the 90th percentile and
- * SLOW_FROM_MS.
+ * A host counts as slow if its median RTT is above SLOW_FROM_MS and is more than this many times
+ * the 90th percentile of all hosts.
  */
 const SLOW_FACTOR = 2;
 const SLOW_FROM_MS = 10;
@@ -23,13 +23,13 @@ export class RttTable {
   #published = new Map<string, ReadonlyMap<string, number>>();
   #hosts: readonly OverviewHost[] = [];
 
-  update(hosts: readonly OverviewHost[], pages: NetworkHistory['roundTrips']): void {
-    if (pages !== this.records) {
+  update(hosts: readonly OverviewHost[], encodedRecords: NetworkHistory['roundTrips']): void {
+    if (encodedRecords !== this.records) {
       this.#published = new Map(
-        Object.entries(pages).map(([from, one]) => [from, decodeRoundTripTimes(one)]),
+        Object.entries(encodedRecords).map(([from, one]) => [from, decodeRoundTripTimes(one)]),
       );
     }
-    this.records = pages;
+    this.records = encodedRecords;
     this.#hosts = hosts;
     // Use the measurements of all hosts, because in a large network this router has few direct
     // connections.
@@ -40,12 +40,14 @@ export class RttTable {
       );
       return median === undefined ? [] : [[host, median]];
     });
-    const usual =
+    const percentile90 =
       quantile(
         0.9,
         medians.map(([, median]) => median),
       ) ?? 0;
-    const slow = medians.filter(([, ms]) => ms > Math.max(SLOW_FACTOR * usual, SLOW_FROM_MS));
+    const slow = medians.filter(
+      ([, ms]) => ms > Math.max(SLOW_FACTOR * percentile90, SLOW_FROM_MS),
+    );
     this.slow = new Map(slow.sort((a, b) => b[1] - a[1]));
   }
 
@@ -55,9 +57,9 @@ export class RttTable {
    */
   between(from: number, to: number): number | null {
     if (from === to) return null;
-    const own = from === 0 || to === 0 ? this.#hosts[from + to]?.path?.milliseconds : null;
+    const localRttMs = from === 0 || to === 0 ? this.#hosts[from + to]?.path?.milliseconds : null;
     const [a, b] = [this.#hosts[from]?.name ?? '', this.#hosts[to]?.name ?? ''];
-    return own ?? this.#published.get(a)?.get(b) ?? this.#published.get(b)?.get(a) ?? null;
+    return localRttMs ?? this.#published.get(a)?.get(b) ?? this.#published.get(b)?.get(a) ?? null;
   }
 }
 

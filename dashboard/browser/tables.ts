@@ -24,7 +24,7 @@ import { copyButton, elementById, htmlElement, svgElement, updateChildren } from
 import { sparkline } from './history-charts.js';
 import { statusMarker } from './map.js';
 
-/** Longer tables are truncated until the user clicks "Show all". */
+/** Tables with more rows than this are truncated until the user clicks "Show all". */
 const MAX_ROWS = 40;
 const FIRST_ROWS = 25;
 const expandedTables = new Set<string>();
@@ -48,9 +48,9 @@ export function fillTable<Item>(
   all: readonly Item[],
   toRow: (item: Item) => HTMLElement,
   emptyText: string,
-  most = MAX_ROWS,
+  maxRows = MAX_ROWS,
 ): void {
-  const isTruncated = all.length > most && !expandedTables.has(name);
+  const isTruncated = all.length > maxRows && !expandedTables.has(name);
   const more = htmlElement(
     'button',
     { type: 'button', 'data-key': `all-${name}`, 'data-all': name },
@@ -58,7 +58,7 @@ export function fillTable<Item>(
   );
   const last = all.length === 0 ? emptyText : isTruncated ? more : null;
   updateChildren(elementById(name), [
-    ...(isTruncated ? all.slice(0, Math.min(most, FIRST_ROWS)) : all).map(toRow),
+    ...(isTruncated ? all.slice(0, Math.min(maxRows, FIRST_ROWS)) : all).map(toRow),
     ...(last === null ? [] : [row(htmlElement('td', { class: 'note', colspan: 9 }, last))]),
   ]);
 }
@@ -66,10 +66,10 @@ export function fillTable<Item>(
 export const expandTable = (name: string): unknown => expandedTables.add(name);
 
 /**
- * Returns a status icon. The shape shows the health level, so that it does not depend on colour
- * alone.
+ * Returns a status icon. Each health level has its own shape, for users who cannot distinguish the
+ * colours.
  */
-const mark = (level: HealthLevel, state = ''): Node =>
+const statusIcon = (level: HealthLevel, state = ''): Node =>
   svgElement(
     'svg',
     { class: `icon ${level} ${state}`, viewBox: '-9 -9 18 18', 'aria-hidden': 'true' },
@@ -77,12 +77,12 @@ const mark = (level: HealthLevel, state = ''): Node =>
   );
 
 /**
- * Creates a button that selects a host. `place` keeps the focus key unique when a host has several
- * buttons.
+ * Creates a button that selects a host. `keyPrefix` distinguishes several buttons for the same
+ * host, so that keyboard focus can be restored.
  */
-export function hostButton(host: OverviewHost | undefined, index: number, place: string): Node {
+export function hostButton(host: OverviewHost | undefined, index: number, keyPrefix: string): Node {
   if (host === undefined) return document.createTextNode('unknown');
-  const key = `${place}-${host.name ?? host.nickname}`;
+  const key = `${keyPrefix}-${host.name ?? host.nickname}`;
   const attributes = { type: 'button', 'data-key': key, 'data-host': index };
   return htmlElement('button', attributes, host.nickname);
 }
@@ -98,7 +98,7 @@ export function hostRow(
   const { level, state, path, address, version, uptimeSeconds: up } = host;
   const name = cell(hostButton(host, index, 'host'));
   if (version !== null && version !== usualVersion) name.append(htmlElement('small', {}, version));
-  const stateCell = cell(mark(level, state), `state ${level}`);
+  const stateCell = cell(statusIcon(level, state), `state ${level}`);
   stateCell.append(HOST_STATE_LABELS[state]);
   const { milliseconds: ms = null, lossPercent: loss = null } = path ?? {};
   const load = rates === undefined ? 0 : rates.sent + rates.received;
@@ -130,16 +130,18 @@ export function problemItem(
   hosts: readonly (Node | string)[],
 ): HTMLElement {
   const title = htmlElement('strong', {}, ...hosts, ':');
-  // If the fix contains no quoted command, the whole fix is a command.
+  // The suggested fix is either prose with quoted commands or a bare command. Quote a bare command
+  // so that it gets a copy button.
   const quoted = fix === null || QUOTED.test(fix) ? fix : `'${fix}'`;
-  const remedy = quoted === null ? [] : [htmlElement('p', { class: 'fix' }, ...withCode(quoted))];
+  const fixElements =
+    quoted === null ? [] : [htmlElement('p', { class: 'fix' }, ...withCode(quoted))];
   const body = htmlElement(
     'div',
     {},
     htmlElement('p', {}, title, ...withCode(` ${text}`)),
-    ...remedy,
+    ...fixElements,
   );
-  return htmlElement('li', { class: level }, mark(level), body);
+  return htmlElement('li', { class: level }, statusIcon(level), body);
 }
 
 /** Matches a command in single quotes, but not an apostrophe inside a word. */
@@ -160,11 +162,12 @@ export const workloadRow = (
 
 export function eventRow(event: NetworkEvent): HTMLElement {
   const { atSeconds, level, host } = event;
-  // Events are in the past, so only the icon is coloured, not the text.
+  // Colour only the icon, because coloured text would make a past event look like a current
+  // problem.
   const sentence = htmlElement(
     'td',
     {},
-    ...(level === 'ok' ? [] : [mark(level)]),
+    ...(level === 'ok' ? [] : [statusIcon(level)]),
     htmlElement('b', {}, host),
   );
   sentence.append(formatEventSuffix(event));

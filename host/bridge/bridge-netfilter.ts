@@ -19,7 +19,8 @@ export class BridgeNetfilter {
   #hasTriedModule = false;
   #isEnabled = false;
   /**
-   * The reason why bridged packets bypass the firewall and how to fix it, or null if they do not.
+   * A message that explains why bridged packets bypass the firewall and how to fix it. It is null
+   * if the packets are filtered.
    */
   problem: string | null = null;
 

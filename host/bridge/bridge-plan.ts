@@ -1,6 +1,6 @@
 /**
- * Plans the setup of the Weave bridge. The plan either creates a bridge or adopts the one left by a
- * previous run or by Weave Net 2.
+ * Plans the setup of the Weave bridge. The plan either creates a new bridge or adopts an existing
+ * bridge from a previous run or from Weave Net 2.
  * Source: docs/reference/host-network.md 1, 2, 3.
  */
 import { ATTACHMENT_PREFIX } from '../../api/cni.js';
@@ -35,7 +35,7 @@ export interface BridgePlan {
   readonly adopted: boolean;
   /** The MTU to set explicitly, so that the kernel does not derive it from the bridge's ports. */
   readonly mtuBytes: number;
-  /** Warnings to log. */
+  /** Warning messages for the caller to log. */
   readonly warnings: readonly string[];
 }
 

@@ -25,8 +25,8 @@ import { bridgePortSysctls, neighbourSysctls, raisedNeighbourLimits } from './sy
 const MAX_LEARNED_ADDRESSES = 65_536;
 
 /**
- * Returns the bridge's MAC address, or null if there is no bridge. A previous run or Weave Net 2
- * will have set it to the peer name, so the name can be recovered from it.
+ * Returns the bridge's MAC address, or null if there is no bridge. Both this router and Weave Net 2
+ * set the MAC address to the peer name, so the previous peer name can be recovered from it.
  */
 export function readBridgeMac(
   bridge: string,
@@ -40,12 +40,18 @@ export class Bridge {
   readonly #options: BridgeOptions;
   readonly #deps: HostDeps;
   #ownsTap = false;
-  /** The device that connects the bridge to the overlay, or null if the TAP device does. */
+  /**
+   * The name of the VXLAN device that connects the bridge to the overlay, or null if the TAP device
+   * is used instead.
+   */
   #kernelPort: string | null = null;
   /** The bridge's MTU before `setUp` changed it, or null if it was not changed. */
   previousMtu: number | null = null;
 
-  /** Called when the kernel port disappears and the TAP device takes over as the overlay port. */
+  /**
+   * Called when the VXLAN device disappears and the TAP device replaces it as the bridge's overlay
+   * port.
+   */
   onKernelPortLost: () => void = () => {};
 
   constructor(options: BridgeOptions, deps: HostDeps) {
@@ -226,14 +232,14 @@ export class Bridge {
   }
 
   /**
-   * Raises a warning if hairpin mode is enabled on the overlay port. The administrator must fix
-   * this.
+   * Raises a health warning if hairpin mode is enabled on the overlay port. The router does not
+   * change the setting itself.
    */
   checkHairpin(links: readonly LinkState[]): void {
     const { tapName } = this.#options;
     const port = this.#kernelPort ?? tapName;
     const hairpin = links.some((link) => link.name === port && link.hairpin);
-    // The message starts with the same words as in Weave Net 2.
+    // Keep the first words of this message identical to the Weave Net 2 message.
     const text = `Hairpin mode enabled on "${port}": frames from other hosts are reflected back and will loop; run "bridge link set dev ${port} hairpin off"`;
     this.#deps.env.health.set('hairpin mode', hairpin ? text : null);
   }

@@ -13,7 +13,8 @@ import { type Attachment, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-s
 import type { Bridge } from './bridge.js';
 
 /**
- * Maximum number of scans. A scan is repeated if a process exits before its namespace is opened.
+ * Maximum number of namespace scans. A scan is repeated if a process exits before its network
+ * namespace can be opened.
  */
 const MAX_ATTEMPTS = 3;
 /** Number of namespaces to scan before yielding to the event loop. */
@@ -55,9 +56,9 @@ export class AttachmentScanner {
   }
 
   /**
-   * Applies the bridge's current MTU to workloads that still have its previous MTU. Also lowers the
-   * MTU of 65,535 that Weave Net 2 set, because the TAP device would silently drop packets that
-   * large.
+   * Updates workload interfaces that still use the bridge's previous MTU. Interfaces that Weave Net
+   * 2 left at an MTU of 65,535 are lowered too, because the TAP device would silently drop packets
+   * of that size.
    * @param previousMtu The bridge's previous MTU, or null if it has not changed.
    */
   async syncMtu(previousMtu: number | null): Promise<void> {
@@ -79,8 +80,8 @@ export class AttachmentScanner {
   }
 
   /**
-   * Removes the router's nftables table from every workload. Call this before deleting the
-   * interfaces.
+   * Removes the router's nftables table from every workload's network namespace. Call this before
+   * deleting the workload interfaces.
    */
   async removeRules(): Promise<void> {
     const { nft } = this.#deps;

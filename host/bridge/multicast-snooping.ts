@@ -60,7 +60,7 @@ const isLegacyPort = ({ name, alias }: Pick<LinkState, 'name' | 'alias'>): boole
   name.startsWith(WORKLOAD_PORT_PREFIX) && alias === '';
 
 /**
- * Returns whether the port must receive all multicast. Ports that do not belong to a workload
- * connect to other hosts or to VMs, and some of those ignore the router's queries.
+ * Returns whether the port must receive all multicast traffic. This includes ports that lead to
+ * other hosts or to VMs, because some hosts and VMs ignore the router's IGMP queries.
  */
 const needsAllGroups = (port: Port): boolean => !isWorkloadPort(port.name) || isLegacyPort(port);

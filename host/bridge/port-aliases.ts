@@ -22,8 +22,10 @@ export class PortAliasRestorer {
     );
     this.#known = known;
     return ports.flatMap(({ index, name, alias }) => {
-      const own = known.get(index);
-      return own === undefined || own === alias ? [] : [{ setLink: name, alias: own }];
+      const expectedAlias = known.get(index);
+      return expectedAlias === undefined || expectedAlias === alias
+        ? []
+        : [{ setLink: name, alias: expectedAlias }];
     });
   }
 }

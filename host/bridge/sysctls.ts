@@ -15,14 +15,15 @@ export function neighbourSysctls(
 ): [key: string, value: string][] {
   const ipv6 = `net/ipv6/conf/${interfaceName}`;
   const ipv6Settings: [string, string][] = [
-    // Container engines disable IPv6 in containers to which they assign no IPv6 address.
+    // Re-enable IPv6, because container engines disable it in containers that have no IPv6 address.
     [`${ipv6}/disable_ipv6`, '0'],
     [`${ipv6}/ndisc_notify`, '1'],
     ...shortNeighbourTimers('ipv6', interfaceName),
   ];
   return [
     ...shortNeighbourTimers('ipv4', interfaceName),
-    // Without this, deleting a primary address also deletes the other addresses in its subnet.
+    // Without `promote_secondaries`, deleting a primary address also deletes the other addresses in
+    // its subnet.
     [`net/ipv4/conf/${interfaceName}/promote_secondaries`, '1'],
     // Send a gratuitous ARP when the interface comes up or its MAC address changes.
     [`net/ipv4/conf/${interfaceName}/arp_notify`, '1'],
@@ -70,7 +71,8 @@ function neighbourLimits(
 }
 
 /**
- * Returns the neighbour table limits that need raising. Each entry in use costs about 512 bytes.
+ * Returns new sysctl values for any neighbour table limits that are too low. Each neighbour entry
+ * uses about 512 bytes of kernel memory.
  */
 export const raisedNeighbourLimits = (read: (key: string) => string | null) =>
   neighbourLimits(read, (current, increase) =>
@@ -78,8 +80,9 @@ export const raisedNeighbourLimits = (read: (key: string) => string | null) =>
   );
 
 /**
- * Returns the limits as they were before `raisedNeighbourLimits` was applied. Raised limits are
- * recognisable because they are odd, whereas administrators and distributions choose even values.
+ * Returns the sysctl values that undo `raisedNeighbourLimits`. The router always raises a limit by
+ * an odd amount. Administrators and distributions choose even values, so an odd limit must have
+ * been set by the router.
  */
 export const restoredNeighbourLimits = (read: (key: string) => string | null) =>
   neighbourLimits(read, (current, increase) =>

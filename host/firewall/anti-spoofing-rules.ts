@@ -38,13 +38,16 @@ import {
 } from './port-elements.js';
 import { LOOPED_PORT_FRAMES_PER_SECOND, PORT_LIMITS, type PortLimits } from './traffic-limit.js';
 /**
- * The loop detection probe sent by workloads/vms/bridge-loop-watch.ts. `to` is a locally
- * administered multicast address.
+ * The destination MAC address and interval of the probe frames that detect bridge loops (see
+ * workloads/vms/bridge-loop-watch.ts). The destination is a locally administered multicast address.
  */
 export const LOOP_PROBE = { to: '03:57:4e:4c:4f:50', everyMs: 4000 } as const;
-/** How long a port stays marked as looped. This spans several probes, because some may be lost. */
+/**
+ * How long a port stays marked as part of a bridge loop. The time covers several probe intervals,
+ * because probes can be lost.
+ */
 const LOOPED_LIFETIME = `${(4 * LOOP_PROBE.everyMs) / 1000}s`;
-/** Timeout for source entries, equal to the bridge's default ageing time. */
+/** Timeout for learned source MAC addresses, equal to the bridge's default ageing time. */
 const SOURCE_LIFETIME = '5m';
 /** How long the drop counters of a port are kept. */
 const COUNTER_LIFETIME = '1d';
@@ -61,7 +64,10 @@ const MAX_ADDRESSES = 8192;
  * Maximum number of NICs tracked behind external ports, such as VMs and devices on a bridged LAN.
  */
 const MAX_NICS = 8192;
-/** Per-port limit on updates to the NIC set, so that a single port cannot fill it. */
+/**
+ * Per-port rate limit for adding entries to the `nics` set, so that a single port cannot fill the
+ * set.
+ */
 const NIC_UPDATE_RATE = '50/second burst 100 packets';
 /**
  * Size of the dynamic per-port sets that hold rate limits and drop counters. Their entries expire,
@@ -121,12 +127,14 @@ const HIDDEN_QUERIES = [
 ].map((query) => `${query} ether daddr set ff:ff:ff:ff:ff:ff`);
 const HIDE_QUERIES = 'meta pkttype 2 jump queries';
 
-/** Matches packets that need no further inspection, which excludes ICMP and DHCP server replies. */
+/**
+ * Matches packets that need no further inspection: everything except ICMP and DHCP server replies.
+ */
 const IS_PLAIN = 'meta l4proto != 1 th sport != 67';
 const OWN_IPV4 = 'ether type ip iifname . ether saddr . ip saddr @ipv4';
 /**
- * Accepts known sources on non-pod ports. It matches the interface index, which is faster than the
- * name and is not reused.
+ * Accepts frames from known source MAC addresses on non-pod ports. The rule matches on the
+ * interface index, because an index is faster to compare than a name and is never reused.
  */
 const FROM_WORKLOAD = 'iif . ether saddr @sources accept';
 
@@ -140,7 +148,8 @@ const buildChains = (
   limits: PortLimits,
   { isForPods, allowsRouters, bridge: { mtu, mac } }: PortRules,
 ): Readonly<Record<string, readonly string[]>> => ({
-  // Counting and dropping are separate rules, because the kernel aborts a rule if its set is full.
+  // Count and drop in separate rules. The kernel aborts a rule if the counter set is full, which
+  // would skip the drop.
   unknown: ['update @unknown { iifname counter }', 'drop'],
   'ipv6-router': [
     // Frames with a non-zero VLAN ID belong to a different network.
@@ -157,8 +166,9 @@ const buildChains = (
     `${ICMPV6_TYPE} { nd-router-advert, nd-redirect } goto ipv6-router`,
     // DHCPv6 replies, from the server port to the client port.
     'udp sport 547 udp dport 546 goto ipv6-router',
-    // Drop first fragments that are too short to contain the start of the transport header. Before
-    // Linux 5.11, receivers would reassemble them, possibly into one of the messages above.
+    // Drop first fragments that are too short to contain the transport header. Before Linux 5.11,
+    // receivers would reassemble such fragments, which could hide a router advertisement or DHCPv6
+    // reply.
     'th sport != 0 return',
     'meta protocol ip6 frag frag-off 0 goto ipv6-router',
   ],
@@ -205,15 +215,15 @@ const buildChains = (
     'goto unknown',
   ],
   others: [
-    // Record NICs on every bridge, because a VM may send its only ARP or DHCP request before its
-    // new port has been added to the set.
+    // Record NICs for the ports of every bridge on the host. A VM may send its only ARP or DHCP
+    // request before the router has added its port to the `others` set.
     `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . arp saddr ip }`,
     `udp sport 68 udp dport 67 ${WITHIN_NIC_RATE} update @nics { iifname . ether saddr . ip saddr }`,
     'iifname != @others accept',
     `ether saddr ${mac} update @looped { iifname } drop`,
     `ether daddr ${LOOP_PROBE.to} drop`,
-    // Unicast frames loop too. Frames addressed to this host are exempt, so that it stays
-    // reachable.
+    // On a looped port, rate-limit unicast frames too. Frames addressed to this host are exempt, so
+    // that the host stays reachable.
     `iifname @looped ether daddr != ${mac} jump looped-port`,
     HIDE_QUERIES,
     `meta pkttype 1-2 ${rateLimitRule('broadcasts', limits)}`,
@@ -237,7 +247,8 @@ const buildChains = (
     `meta iifgroup ${WORKLOAD_PORT_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
     `iifname != "${INTERFACE_PREFIX}*" goto others`,
     `iifname "${HOST_PORT_PREFIX}*" accept`,
-    // Ports created by an earlier version are not in the interface group.
+    // Ports created by an earlier router version are not in the workload interface group, so repeat
+    // the match without the group.
     `meta pkttype other ${FROM_WORKLOAD}`,
     'meta pkttype 1-2 jump group-traffic',
     `${OWN_IPV4} goto own-ipv4`,
@@ -276,7 +287,7 @@ const buildChains = (
   'to-closed': ['oifname != @closed accept', 'ether type arp accept', 'drop'],
 });
 
-/** Base chains that exist only while at least one port is closed. */
+/** Base chains that are installed only while at least one bridge port is closed (blocked). */
 const CLOSED_HOOKS: readonly ChainHook[] = [
   { name: 'closed-in', hook: 0, priority: -249, chain: 'from-closed' },
   { name: 'closed-out', hook: 4, priority: -250, chain: 'to-closed' },
@@ -294,8 +305,8 @@ const SETS: Readonly<Record<string, string>> = {
   macs: 'type ifname . ether_addr;',
   ipv4: `type ifname . ether_addr . ipv4_addr; size ${MAX_ADDRESSES};`,
   ipv6: 'type ifname . ether_addr . ipv6_addr;',
-  // The same addresses, typed as raw ICMP payload fields: the inner destination of an ICMP error,
-  // and the target of an NDP message.
+  // These sets hold the pods' addresses again, typed as raw payload fields. They are matched
+  // against the inner destination of ICMP errors and the target of NDP messages.
   receivers: 'typeof iifname . ether saddr . @th,192,32;',
   targets: 'typeof iifname . ether saddr . @th,64,128;',
   others: 'type ifname;',
@@ -338,7 +349,7 @@ export interface BridgeSnapshot {
   readonly mtu: number;
   /** Names of the bridge ports that the router did not create. */
   readonly externalPorts: readonly string[];
-  /** Whether any of `otherPorts` is a NIC, VLAN or bond rather than a VM. */
+  /** Whether any of `externalPorts` is a NIC, VLAN or bond rather than a VM. */
   readonly hasNetworks: boolean;
   readonly mac: string;
 }
@@ -350,16 +361,19 @@ export const EMPTY_BRIDGE: BridgeSnapshot = {
   hasNetworks: false,
 };
 
-/** The desired state of the table. */
+/** The desired state of the port security nftables table. */
 export interface PortRules {
   readonly ports: readonly PodPort[];
   readonly bridge: BridgeSnapshot;
   /**
-   * Whether any port is closed, either pending its network policies or for exceeding a traffic
-   * limit.
+   * Whether any port is blocked, either because its network policies are not yet applied or because
+   * it exceeded a traffic limit.
    */
   readonly hasClosed: boolean;
-  /** Whether to add a fast path for pods, for hosts on which most workloads are pods. */
+  /**
+   * Whether to add a fast-path rule for pod traffic. This is worthwhile on hosts where most
+   * workloads are pods.
+   */
   readonly isForPods: boolean;
   /** Whether `nft` is older than 1.0.3, in which case pods cannot send ICMP errors or IPv6. */
   readonly isOldNft: boolean;
@@ -418,7 +432,8 @@ export function diffPortRules(before: PortRules, after: PortRules): string | Ele
       ? {}
       : { hooks: { chains: CLOSED_HOOKS, isHooked: after.hasClosed } };
   if (added.length + removed.length === 0 && !('hooks' in hooks)) return null;
-  // Delete any existing penalty element first, because its timeout would reopen the port.
+  // Delete any existing `closed` element before adding it. A temporary block has a timeout, which
+  // would reopen the port too early.
   const penalties = added.filter(({ set }) => set === 'closed');
   return { removed: [...removed, ...penalties], added, ...hooks };
 }
@@ -436,7 +451,7 @@ const allElements = ({ ports, bridge, isOldNft }: PortRules): PortElement[] => [
   ...bridge.externalPorts.map((port) => portNameElement('others', port)),
 ];
 
-/** Returns a set element that closes the port for `timeoutMs`. */
+/** Returns an nftables set element that blocks a bridge port for `timeoutMs`. */
 export const temporaryBlockElement = (port: string, timeoutMs: number): SetElement => ({
   ...encodePortElement(portNameElement('closed', port)),
   timeoutMs,

@@ -22,15 +22,17 @@ import type { ElementChange } from '../linux/host-modules.js';
 /** Pure functions that turn a state into nftables rules. `State` is opaque to the enforcer. */
 export interface RuleCompiler<State> {
   /**
-   * Returns the state to enforce until the complete state is known. It is only used if no previous
-   * run left tables behind.
+   * Returns the state to enforce at startup, until the complete state is known. It is not used if
+   * tables from a previous run still exist.
    */
   start(): State;
   /** Returns the current desired state. */
   compile(): State;
   /** Returns an `nft` script that replaces the tables completely. */
   renderAll(state: State): string;
-  /** Returns the update from one state to the other, or null if they are equivalent. */
+  /**
+   * Returns the update that turns `before` into `after`, or null if the two states are equivalent.
+   */
   renderChange(before: State, after: State): string | ElementChange | null;
   /**
    * Called when the kernel rejects the rules. Returns true if `compile` will now omit the rejected
@@ -75,7 +77,10 @@ const CHECK_INTERVAL_MS = 30_000;
 const QUIET_MS = 1000;
 const FIRST_RETRY_MS = 50;
 const LAST_RETRY_MS = 10_000;
-/** Minimum interval between repairs, which limits the CPU spent competing with another program. */
+/**
+ * Minimum interval between repairs. It limits CPU usage if another program keeps overwriting the
+ * tables.
+ */
 const REPAIR_INTERVAL_MS = 200;
 
 interface Run<State> {
@@ -83,8 +88,8 @@ interface Run<State> {
   readonly full: boolean;
   readonly sinceMs: number;
   /**
-   * When the external change that this transaction repairs was detected, or null if it is not a
-   * repair.
+   * The time at which an external change to the tables was detected, if this transaction repairs
+   * one. Otherwise null.
    */
   readonly damagedMs: number | null;
 }
@@ -120,7 +125,10 @@ export class RuleEnforcer<State> {
   #checkMs = 0;
   #lastRepairMs = Number.NEGATIVE_INFINITY;
 
-  /** @param gatherMs How long to wait for further changes before starting a transaction. */
+  /**
+   * Creates the enforcer.
+   * @param gatherMs How long to wait for further changes before starting a transaction.
+   */
   constructor(rules: RuleCompiler<State>, observer: RulesObserver<State>, gatherMs: number) {
     this.#rules = rules;
     this.#observer = observer;
@@ -198,7 +206,8 @@ export class RuleEnforcer<State> {
     this.#damagedMs ??= run.damagedMs;
     this.#changedMs = Math.min(this.#changedMs ?? run.sinceMs, run.sinceMs);
     this.#fail(error, nowMs);
-    // Retry an incremental update immediately, because another process may have deleted its target.
+    // If an incremental update failed, retry immediately with a full replacement. Another process
+    // may have deleted the table.
     if (!run.full || this.#rules.adapt?.(error) === true) this.#notBeforeMs = nowMs;
   }
 
@@ -210,7 +219,7 @@ export class RuleEnforcer<State> {
     const { noticedMs } = this.#takeInFlight() as Reading;
     this.#checkMs = nowMs + CHECK_INTERVAL_MS;
     if (fingerprint !== '') {
-      // Tables from a previous run are left in place for now.
+      // Leave the tables of a previous run in place until the complete state is known.
       if (this.#kernel === null || fingerprint === this.#fingerprint) return;
       if (this.#fingerprint === null) {
         if (this.#touchedMs === null) this.#fingerprint = fingerprint;
@@ -251,8 +260,8 @@ export class RuleEnforcer<State> {
     this.#touchedMs = null;
     const isFromPreviousRun = this.#phase === 'waiting' && this.#kernel === null;
     if (touchedMs !== null && this.#fingerprint === null && !isFromPreviousRun) {
-      // There is no fingerprint to compare, so assume damage, unless the tables are about to be
-      // replaced anyway.
+      // Without a fingerprint to compare against, assume that the tables were modified. No repair
+      // is needed if they are about to be replaced anyway.
       if (this.#kernel !== null) this.#noteDamage(touchedMs, nowMs);
       return this.pollAction(nowMs);
     }

@@ -96,24 +96,25 @@ async function probe(
   const flow: ProbeFlow = { ...query, from, to };
   const entry = host.entryOf(flow);
   if (entry === 'unfiltered') return { refusal: null, source: from };
-  // There is no route to the source, so the firewall is not to blame.
+  // This host has no route to the source address, so report that no firewall rule dropped the
+  // packet.
   if (entry === null) return { refusal: null, source: null };
   const outer = entry.isSwitched || host.has(to) ? undefined : host.linkTo(to);
-  // Keep locally generated UDP probes on this host, because they would only confuse the remote
-  // router.
+  // Don't let locally generated UDP probes leave this host, because the remote router would receive
+  // them as invalid datagrams.
   if (outer === undefined || (entry.device === null && protocol === 'udp')) {
     const passage = await follow(entry, probePacket(flow, ProbeId.stops), deps);
     return toVerdict(passage, false, deps);
   }
   // Conntrack only recognises a reply if the first packet of the connection has left the host.
   const first = probePacket(flow, ProbeId.leaves);
-  // Corrupt the checksum so that the remote host ignores the probe. Its reply would race with the
-  // simulated reply.
+  // Corrupt the checksum so that the remote host ignores the probe. A real reply would race with
+  // the simulated reply.
   if (entry.device === null) corruptTcpChecksum(first);
   const request = await follow(entry, first, deps);
   if (request.end === null) return toVerdict(request, false, deps);
-  const answer = probePacket(replyFlow(request.end, protocol), ProbeId.stops, true);
-  const back = await follow({ device: outer.name, destination: outer.mac }, answer, deps);
+  const reply = probePacket(replyFlow(request.end, protocol), ProbeId.stops, true);
+  const back = await follow({ device: outer.name, destination: outer.mac }, reply, deps);
   return back.end === null ? toVerdict(back, true, deps) : toVerdict(request, false, deps);
 }
 
@@ -133,8 +134,8 @@ class Host {
   addressFor(text: string | null, other: string | null): Ip {
     if (text !== null) return parseIp(text);
     const address = parseIp(other ?? '127.0.0.1');
-    const own = this.linkTo(address)?.addresses.map((one) => one.address) ?? [];
-    const ofFamily = own.filter((ip) => ipFamily(ip) === ipFamily(address));
+    const matching = this.linkTo(address)?.addresses.map((one) => one.address) ?? [];
+    const ofFamily = matching.filter((ip) => ipFamily(ip) === ipFamily(address));
     const global = ofFamily.find((ip) => !isLinkLocal({ address: ip }));
     return global ?? ofFamily[0] ?? address;
   }
@@ -186,7 +187,7 @@ class Host {
 const hasAddress = (cidr: string, address: Ip): boolean => parseCidr(cidr).address === address;
 
 interface TraceResult {
-  /** The packet as it left the last chain, or null if it did not get that far. */
+  /** The packet after it passed through all firewall chains, or null if it was dropped earlier. */
   readonly end: Buffer | null;
   readonly refusedBy: TraceStep | null;
   readonly isRouted: boolean;
@@ -201,12 +202,15 @@ async function follow(
   const endOf = (steps: readonly TraceStep[]): TraceResult => {
     // Ignore trace events for packets that other programs are tracing.
     const id = steps.find(isProbeStep)?.id;
-    const own = steps.filter((step) => step.id === id);
-    const last = own.find(
+    const matching = steps.filter((step) => step.id === id);
+    const last = matching.find(
       (step) => isProbeStep(step) && LAST_CHAINS.includes(step.chain) && step.packet.length > 0,
     );
-    const refusedBy = own.find((step) => step.isDrop && !isProbeStep(step)) ?? null;
-    const untilThen = own.slice(0, refusedBy === null ? own.length : own.indexOf(refusedBy) + 1);
+    const refusedBy = matching.find((step) => step.isDrop && !isProbeStep(step)) ?? null;
+    const untilThen = matching.slice(
+      0,
+      refusedBy === null ? matching.length : matching.indexOf(refusedBy) + 1,
+    );
     const first = untilThen.findLast(({ packet }) => packet.length > 0);
     return { end: last?.packet ?? null, refusedBy, isRouted: first?.isRouted === true };
   };
@@ -229,14 +233,14 @@ function frameFor(destination: string, source: string, packet: Uint8Array): Uint
 
 async function toVerdict(
   { end, refusedBy, isRouted }: TraceResult,
-  isAnswer: boolean,
+  isReplyPacket: boolean,
   { nft, netns }: HostDeps,
 ): Promise<PacketVerdict> {
   if (end !== null) return { refusal: null, source: packetSourceAddress(end) };
   if (refusedBy === null) {
-    return { refusal: { isReply: isAnswer, chain: null, rule: null, isRouted }, source: null };
+    return { refusal: { isReply: isReplyPacket, chain: null, rule: null, isRouted }, source: null };
   }
-  const place = await nft.describeRule(netns.host, refusedBy);
-  const refusal: FirewallDrop = { isReply: isAnswer, ...place, isRouted };
+  const location = await nft.describeRule(netns.host, refusedBy);
+  const refusal: FirewallDrop = { isReply: isReplyPacket, ...location, isRouted };
   return { refusal, source: null };
 }

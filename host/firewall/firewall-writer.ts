@@ -1,7 +1,7 @@
 /**
- * Applies all changes to the host's nftables tables. The owner of a table supplies pure functions
- * that render its state as rules. enforcer.ts decides when to apply them, and this file performs
- * the I/O. The tables remain after the process exits.
+ * Applies all changes to the host's nftables tables. Each feature that owns a table supplies pure
+ * functions that render its state as rules. enforcer.ts decides when to apply the rules, and this
+ * file performs the I/O. The tables remain in the kernel after the process exits.
  */
 import type { Clock } from '../../core/clock.js';
 import { WeaveError } from '../../core/errors.js';
@@ -25,7 +25,7 @@ type FilterDeps = Pick<HostDeps, 'nft' | 'netns' | 'env'>;
 
 export class FirewallWriter {
   readonly #deps: FilterDeps;
-  readonly #kept = new Set<{ stop(): Promise<void> }>();
+  readonly #managedTables = new Set<{ stop(): Promise<void> }>();
 
   constructor(deps: FilterDeps) {
     this.#deps = deps;
@@ -34,7 +34,7 @@ export class FirewallWriter {
   /** Registers tables to keep in sync. Nothing is applied until `start` is called on the result. */
   keep<State>(tables: ManagedTablesSpec<State>): ManagedTables<State> {
     const kept = new ManagedTables(tables, this.#deps);
-    this.#kept.add(kept);
+    this.#managedTables.add(kept);
     return kept;
   }
 
@@ -48,7 +48,7 @@ export class FirewallWriter {
 
   /** Stops maintaining all tables, and leaves their rules in place. */
   async stop(): Promise<void> {
-    await Promise.all([...this.#kept].map((kept) => kept.stop()));
+    await Promise.all([...this.#managedTables].map((kept) => kept.stop()));
   }
 }
 
@@ -60,7 +60,7 @@ interface Waiter {
   readonly reject: (error: unknown) => void;
 }
 
-/** Keeps one owner's nftables tables in sync with its desired state. */
+/** Keeps a feature's nftables tables in sync with the feature's desired state. */
 export class ManagedTables<State> {
   readonly #tables: readonly TableName[];
   readonly #deps: FilterDeps;
@@ -113,7 +113,7 @@ export class ManagedTables<State> {
       this.#enforcer.handleExternalChange(this.#clock.nowMs());
       this.#drive();
     });
-    // The tables may have changed while they were not being watched.
+    // The tables may have changed while the watcher was stopped, so check them again.
     if (this.phase === 'enforcing') this.#enforcer.handleExternalChange(this.#clock.nowMs());
     else this.#enforcer.handleFound(this.#tablesExist(), this.#clock.nowMs());
     this.#drive();
@@ -156,8 +156,8 @@ export class ManagedTables<State> {
     try {
       return this.#read() !== '';
     } catch {
-      // If the tables cannot be read, assume that they exist so that they are not replaced too
-      // early.
+      // If the tables cannot be read, assume that they exist. This avoids replacing them before the
+      // complete state is known.
       return true;
     }
   }
@@ -178,12 +178,13 @@ export class ManagedTables<State> {
     ) {
       this.#perform(action);
     }
-    const { isSettled, lastError: fault } = this.#enforcer;
+    const { isSettled, lastError } = this.#enforcer;
     if (isSettled) for (const { resolve } of this.#waiters.splice(0)) resolve();
     const next = this.#enforcer.nextTimeout();
     if (next === null) return;
-    // Fail the waiting callers now instead of making them wait for the retry.
-    if (fault !== null) for (const { reject } of this.#waiters.splice(0)) reject(fault);
+    // After an error, reject the pending `settle` calls now instead of making them wait for the
+    // retry.
+    if (lastError !== null) for (const { reject } of this.#waiters.splice(0)) reject(lastError);
     const waitMs = Math.max(0, next.atMs - this.#clock.nowMs());
     this.#timer = setTimeout(() => this.#drive(), waitMs);
     // A periodic check should not keep the process alive.

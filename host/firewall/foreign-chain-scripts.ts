@@ -17,7 +17,7 @@ export interface ForeignChainRef {
   readonly name: string;
 }
 
-/** Another program's base chain that filters forwarded or incoming packets. */
+/** A base chain that belongs to another program and filters forwarded or incoming packets. */
 export interface ForeignChain extends ForeignChainRef {
   readonly hook: 'prerouting' | 'forward' | 'input';
   readonly dropsByDefault: boolean;
@@ -29,13 +29,16 @@ export interface AcceptRuleConfig {
   readonly bridgeMac: string;
   /** The interfaces on which DNS queries from workloads and containers arrive. */
   readonly dnsInterfaces: readonly string[];
-  /** The exposed IPv4 and IPv6 networks, in CIDR notation. */
+  /** The overlay networks in which this host has an address (`weave expose`), in CIDR notation. */
   readonly networks: readonly string[];
   /** The port of the local DNS server, or null if DNS is disabled. */
   readonly dnsPort: number | null;
 }
 
-/** Maximum number of Docker bridges to allow DNS from. Each adds two rules to the input path. */
+/**
+ * Maximum number of Docker bridges from which DNS queries are accepted. Each bridge adds two rules
+ * to the input path.
+ */
 const MAX_DOCKER_BRIDGES = 64;
 
 /**
@@ -126,21 +129,21 @@ export const isForeignSnatChain = ({ table, hook }: ListedChain): boolean =>
   table !== NFT_TABLE && hook?.type === 'nat' && hook.number === POSTROUTING;
 
 /**
- * Returns the chain that holds the router's accept rules for a foreign chain. The foreign chain
- * itself only gets a jump to it. Rules are identified by chain name because many tools lose
- * comments when they save and restore rules.
+ * Returns the name of the chain that holds the router's accept rules for another program's chain.
+ * Only a jump rule is added to the other program's chain. The router finds its rules by chain name,
+ * because many tools lose rule comments when they save and restore a ruleset.
  */
 export function acceptChainFor(
   bridge: string,
   { family, table, name }: ForeignChain,
 ): ForeignChainRef {
-  const own = `${acceptChainPrefix(bridge)}${name}`;
-  return { key: `${family} ${table} ${own}`, family, table, name: own };
+  const acceptChain = `${acceptChainPrefix(bridge)}${name}`;
+  return { key: `${family} ${table} ${acceptChain}`, family, table, name: acceptChain };
 }
 
 /**
- * Returns the name prefix of the router's chains. It is unambiguous because interface names cannot
- * contain a slash.
+ * Returns the name prefix of the router's accept chains: the bridge name followed by a slash.
+ * Interface names cannot contain a slash, so the prefix is unambiguous.
  */
 export const acceptChainPrefix = (bridge: string): string => `${bridge}/`;
 
@@ -170,13 +173,16 @@ export function legacyPolicyRules(rules: readonly ListedRule[], bridge: string):
   return [...policyJumps, ...drops];
 }
 
-/** Returns a string that is equal for equal rule lists. Handles and counters are ignored. */
+/**
+ * Returns a fingerprint of a list of rules, for detecting changes. Rule handles and counters are
+ * ignored.
+ */
 export const fingerprintRules = (rules: readonly ListedRule[]): string =>
   rules.map(({ digest }) => digest).join();
 
 /**
- * Matches jumps to guard chains, whose drops are deliberate and must not be bypassed. These are
- * kube-proxy's chains (load balancer source ranges, invalid connections) and `DOCKER-USER`.
+ * Matches jumps to "guard" chains, which drop packets deliberately and must not be bypassed. The
+ * guard chains are `DOCKER-USER` and kube-proxy's `KUBE-*` chains.
  */
 const GUARDS = /^jump (KUBE-.*|DOCKER-USER)$/;
 
@@ -188,13 +194,16 @@ function reachableRules(rules: readonly ListedRule[]): readonly ListedRule[] {
   return end < 0 ? rules : rules.slice(0, end);
 }
 
-/** Returns the handle of the last jump to a guard chain, or null if there is none. */
+/**
+ * Returns the handle of the last rule that jumps to a kube-proxy or `DOCKER-USER` chain, or null if
+ * there is no such rule.
+ */
 export const lastGuard = (rules: readonly ListedRule[]): number | null =>
   reachableRules(rules).findLast(isGuard)?.handle ?? null;
 
 /**
- * Returns whether there is exactly one jump to `chain`, and it is reachable and follows all guard
- * jumps.
+ * Returns whether the jump to `chain` is correctly placed. There must be exactly one such jump, it
+ * must be reachable, and it must follow all jumps to kube-proxy and `DOCKER-USER` chains.
  */
 export function isJumpInPlace(rules: readonly ListedRule[], chain: string): boolean {
   const [first, ...others] = rules.filter(jumpsTo(chain));
@@ -219,11 +228,13 @@ export function acceptRulesScript(
   guard: number | null = null,
 ): string {
   const { key } = chain;
-  const { key: own, name } = acceptChainFor(wanted.bridge, chain);
+  const { key: acceptChain, name } = acceptChainFor(wanted.bridge, chain);
   const place = guard === null ? `insert rule ${key}` : `add rule ${key} handle ${guard}`;
-  const rules = acceptRules(chain, wanted).map((rule) => `add rule ${own} ${rule} accept\n`);
+  const rules = acceptRules(chain, wanted).map(
+    (rule) => `add rule ${acceptChain} ${rule} accept\n`,
+  );
   return (
-    `add chain ${own}\nflush chain ${own}\n${rules.join('')}` +
+    `add chain ${acceptChain}\nflush chain ${acceptChain}\n${rules.join('')}` +
     `${deletionScript(chain, jumps)}${place} jump ${name}\n`
   );
 }
@@ -251,9 +262,9 @@ const isIpv6Network = (network: string): boolean => network.includes(':');
  * Returns the accept rules for an input chain. DNS is the only host service that workloads need.
  */
 function inputRules(chain: ForeignChain, wanted: AcceptRuleConfig): string[] {
-  const { dnsInterfaces: askers, dnsPort } = wanted;
+  const { dnsInterfaces: clientInterfaces, dnsPort } = wanted;
   if (!needsAcceptRules(chain, wanted)) return [];
-  const names = askers.flatMap((device) =>
+  const names = clientInterfaces.flatMap((device) =>
     ['udp', 'tcp'].map((protocol) => `iifname "${device}" ${protocol} dport ${dnsPort}`),
   );
   // Unlike ARP, IPv6 neighbour discovery traverses input chains. iptables-based firewalls already
@@ -268,7 +279,7 @@ function forwardRules(chain: ForeignChain, { bridge, networks }: AcceptRuleConfi
   // With br_netfilter loaded, bridged frames also traverse the forward hook.
   const bridged = `iifname "${bridge}" oifname "${bridge}"`;
   const ipv6 = chain.family === 'ip' ? [] : networks.filter(isIpv6Network);
-  // Without an exposed IPv6 network, no IPv6 traffic is routed to or from the overlay.
+  // If the host has no IPv6 overlay address, it routes no IPv6 traffic to or from the overlay.
   if (chain.family === 'ip6' && ipv6.length === 0) return [bridged];
   const ipv4 = chain.family === 'ip6' ? [] : networks.filter((one) => !isIpv6Network(one));
   const rules = [
@@ -277,9 +288,9 @@ function forwardRules(chain: ForeignChain, { bridge, networks }: AcceptRuleConfi
     ...ipv6.map((network) => `oifname "${bridge}" ip6 daddr ${network}`),
     `iifname "${bridge}"`,
   ];
-  // Omit this rule in iptables-nft tables, because iptables cannot list a table that contains a
-  // native `ct state` match. The rule only matters for workloads outside all exposed networks,
-  // which cannot send traffic out anyway.
+  // Omit the conntrack rule in iptables-nft tables, because iptables cannot list a table that
+  // contains a native `ct state` match. The rule only affects workloads outside the host's overlay
+  // subnets, and those workloads cannot reach external networks anyway.
   if (!isIptablesChain(chain)) rules.push(`oifname "${bridge}" ct state established,related`);
   return rules;
 }

@@ -33,7 +33,9 @@ import {
   toChainRef,
 } from './foreign-chain-scripts.js';
 
-/** Maximum number of foreign chains to manage. A typical host has only a few. */
+/**
+ * Maximum number of other programs' chains to add accept rules to. A typical host has only a few.
+ */
 const MAX_CHAINS = 32;
 
 export class ForeignChains {
@@ -92,8 +94,8 @@ export class ForeignChains {
     const listed = nft.listChains(netns.host);
     this.#hasNat = listed.some(isForeignSnatChain);
     const chains = managedChains(listed);
-    // Keep Weave Net 2's policy rules until the new ones are applied, because they still protect
-    // existing pods.
+    // Keep Weave Net 2's network policy rules until this router's policy table exists, because the
+    // old rules still protect running pods.
     const arePoliciesReplaced =
       !this.#expectNpc || listed.some(({ table }) => table === NPC_NFT_TABLE);
     for (const known of [...this.#applied.keys()]) {
@@ -130,8 +132,9 @@ export class ForeignChains {
   }
 
   /**
-   * Whether no input chain has dropped by default at any time since startup. Firewalls often open a
-   * port for new connections only, so untracked packets are only safe if this is true.
+   * Whether all input chains have accepted packets by default ever since startup. Bypassing
+   * conntrack is only safe in that case, because firewalls often open a port for new tracked
+   * connections only.
    */
   get isInputOpen(): boolean {
     return this.#wasInputClosed === false;
@@ -145,7 +148,8 @@ export class ForeignChains {
   /** Returns whether firewalld is already configured to accept workload traffic in this chain. */
   #isTrusted({ family, table, name, hook }: ForeignChain, networks: readonly string[]): boolean {
     if (table !== 'firewalld') return false;
-    // `IPv6_rpfilter` drops packets without a return route, which an exposed IPv6 network provides.
+    // firewalld's `IPv6_rpfilter` only drops packets that have no return route. If the host has an
+    // IPv6 overlay address, the route exists.
     if (hook === 'prerouting') return networks.some((network) => network.includes(':'));
     const { nft, netns } = this.#deps;
     const zones = nft.readRules(netns.host, { family, table, name: `${name}_ZONES` });
@@ -240,13 +244,14 @@ export class ForeignChains {
   ): Promise<boolean> {
     const { nft, netns } = this.#deps;
     const { log } = this.#deps.env;
-    const own = acceptChainFor(this.#bridge, chain);
-    const read = (): string => fingerprintRules(nft.readRules(netns.host, own));
+    const acceptChain = acceptChainFor(this.#bridge, chain);
+    const read = (): string => fingerprintRules(nft.readRules(netns.host, acceptChain));
     const text = JSON.stringify(wanted);
     const applied = this.#applied.get(chain.key);
     const isSame = applied?.text === text;
-    if (isSame && isJumpInPlace(rules, own.name) && applied.fingerprint === read()) return false;
-    const jumps = rules.filter(jumpsTo(own.name));
+    if (isSame && isJumpInPlace(rules, acceptChain.name) && applied.fingerprint === read())
+      return false;
+    const jumps = rules.filter(jumpsTo(acceptChain.name));
     await nft.apply(netns.host, acceptRulesScript(chain, jumps, wanted, lastGuard(rules)));
     this.#applied.set(chain.key, { text, fingerprint: read() });
     if (applied === undefined || isSame) {
@@ -262,26 +267,29 @@ export class ForeignChains {
   async #removeAcceptRules(chain: ForeignChain, listed: readonly ListedChain[]): Promise<boolean> {
     const { key } = acceptChainFor(this.#bridge, chain);
     this.#applied.delete(chain.key);
-    const own = listed.find((one) => toChainRef(one)?.key === key);
-    if (own === undefined) return false;
-    await removeAcceptChain(own, listed, this.#deps);
+    const acceptChain = listed.find((one) => toChainRef(one)?.key === key);
+    if (acceptChain === undefined) return false;
+    await removeAcceptChain(acceptChain, listed, this.#deps);
     return true;
   }
 }
 
 /** Deletes one of the router's accept chains, along with every jump to it in the same table. */
 export async function removeAcceptChain(
-  own: ListedChain,
+  acceptChain: ListedChain,
   listed: readonly ListedChain[],
   { nft, netns }: Pick<HostDeps, 'nft' | 'netns'>,
 ): Promise<void> {
   const lines = listed
-    .filter(({ family, table }) => family === own.family && table === own.table)
+    .filter(({ family, table }) => family === acceptChain.family && table === acceptChain.table)
     .flatMap((chain) => toChainRef(chain) ?? [])
-    .map((place) => {
-      return deletionScript(place, nft.readRules(netns.host, place).filter(jumpsTo(own.name)));
+    .map((chainRef) => {
+      return deletionScript(
+        chainRef,
+        nft.readRules(netns.host, chainRef).filter(jumpsTo(acceptChain.name)),
+      );
     });
-  const key = toChainRef(own)?.key;
+  const key = toChainRef(acceptChain)?.key;
   await nft.apply(netns.host, `${lines.join('')}flush chain ${key}\ndelete chain ${key}\n`);
 }
 

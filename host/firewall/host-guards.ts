@@ -6,8 +6,8 @@ import { type Cidr, type Family, type Ip, ipBytes } from '../../core/ip.js';
 import { VXLAN_PRIORITY } from '../../fastdp/kernel/map-layout.js';
 
 /**
- * The smallest path MTU accepted from ICMP errors. Smaller MTUs are rare, and the routers' own
- * probing detects them.
+ * The smallest path MTU accepted from ICMP errors. Smaller MTUs are rare, and the router's path MTU
+ * probes detect them anyway.
  */
 const MIN_PATH_MTU = 1280;
 

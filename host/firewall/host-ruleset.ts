@@ -58,21 +58,22 @@ export interface HostRulesetInput {
   /** The underlay addresses of the other hosts in the mesh. */
   readonly neighbours?: readonly Ip[];
   /**
-   * Address ranges (`FIRST-LAST`) of local workloads. Traffic to them is not masqueraded, because
-   * their replies pass through this host anyway. If null, all traffic is masqueraded.
+   * The address ranges (`FIRST-LAST`) of local workloads. Traffic to these ranges is not
+   * masqueraded, because the replies pass through this host anyway. If null, all traffic is
+   * masqueraded.
    */
   readonly keepSourcesTo?: readonly string[] | null;
   readonly nameServer?: DnsRedirect | null;
   readonly lans?: LanNetworks;
   /** Whether network policies are enforced in the cluster. */
   readonly hasPolicies?: boolean;
-  /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
+  /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
   readonly trustedSubnets?: readonly Cidr[];
   /** Whether another program's rules may apply NAT to forwarded traffic. */
   readonly hasForeignNat?: boolean;
   /**
-   * Whether VXLAN traffic can bypass conntrack, which requires that no firewall relies on tracking
-   * it.
+   * Whether VXLAN traffic may bypass conntrack. This is only safe if no other firewall relies on
+   * connection state to accept that traffic.
    */
   readonly canUntrackVxlan?: boolean;
   /** The interface that receives most VXLAN traffic from other hosts, or null if there is none. */
@@ -123,8 +124,8 @@ function renderTable(family: Family, input: HostRulesetInput): string {
   const dnsRedirect = dnsRedirectChains(ip, input.nameServer ?? null);
   const isTracking =
     masqueraded.length + dnsRedirect.length + lans.offered.length > 0 || hasOtherNat;
-  // Match the port regardless of protocol. A single comparison is fastest, and few packets match
-  // it.
+  // Match on the port number without checking the protocol. A single comparison is fastest, and few
+  // other packets use these ports.
   const toPeers = [meshPort, meshPort + 1].map((port) => `th dport ${port}`);
   const lines = [
     // Add the table first, because `delete` fails if it does not exist.
@@ -133,7 +134,8 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     `table ${ip} ${NFT_TABLE} {`,
     ...(isTracking ? bridgedPairRules(names, input) : []),
     'chain input {',
-    // Run after priority 100, where NAT restores the source address of replies.
+    // Priority 110 runs after the NAT hook (priority 100), which restores the source address of
+    // replies.
     'type filter hook input priority 110; policy accept;',
     // External packets can reach 127.0.0.0/8 if `route_localnet` is set, as it is by kube-proxy and
     // the portmap CNI plugin. IPv6 has no equivalent setting.
@@ -146,8 +148,8 @@ function renderTable(family: Family, input: HostRulesetInput): string {
     ...(family === 4 ? loopbackChain(apiPorts, fromWorkloads, isTracking) : []),
     'chain forward {',
     'type filter hook forward priority filter; policy accept;',
-    // Block the mesh ports of other hosts too, because masqueraded traffic would appear to come
-    // from this host.
+    // Also block workloads from reaching the mesh ports of other hosts. After masquerading, their
+    // traffic would appear to come from this host.
     ...toPeers.map((match) => `${match} goto other-hosts`),
     ...(isTracking ? ['ct state new jump switched'] : []),
     ...(input.hasPolicies === true
@@ -155,11 +157,12 @@ function renderTable(family: Family, input: HostRulesetInput): string {
       : []),
     '}',
     'chain other-hosts {',
-    // Allow replies, because a workload's client may happen to use a mesh port as its source port.
+    // Allow reply packets, because a client that connects to a workload may happen to use a mesh
+    // port number as its source port.
     ...(isTracking ? ['ct direction reply return'] : []),
     ...bridges.map((from) => `iifname "${from}" oifname != "${from}" goto peers`),
     '}',
-    // Drops traffic to the mesh ports. For TCP, dropping the SYN is sufficient.
+    // The `peers` chain drops traffic to the mesh ports. For TCP, dropping the SYN is sufficient.
     'chain peers {',
     `tcp dport ${meshPort} tcp flags & (syn | ack) == syn counter drop`,
     `udp dport ${meshPort}-${meshPort + 1} counter drop`,
@@ -178,9 +181,10 @@ function renderTable(family: Family, input: HostRulesetInput): string {
 }
 
 /**
- * Returns the chain that filters external packets to 127.0.0.0/8. Without it, hosts on the same
- * link could reach the API, and workloads could reach any service bound to loopback. Packets with a
- * loopback source are allowed, because a workload's replies through a published port have one.
+ * Returns the chain that filters external packets addressed to 127.0.0.0/8. Without this chain,
+ * hosts on the same link could reach the API, and workloads could reach any service bound to
+ * loopback. Packets with a loopback source address are allowed, because replies through a published
+ * container port can have such an address.
  */
 const loopbackChain = (
   apiPorts: readonly number[],
@@ -206,7 +210,7 @@ function fastVxlan(
   bridges: readonly string[],
 ): string[] {
   if (underlay === null || bridges.includes(underlay.name)) return [];
-  // Protocol 17 is UDP. Matching the header field directly is the fastest form.
+  // Protocol 17 is UDP. Matching the IP header field directly is faster than `meta l4proto`.
   const isUdp = family === 4 ? 'ip protocol 17' : 'ip6 nexthdr 17';
   return [`th dport ${meshPort + 1} iif ${underlay.index} ${isUdp} accept`];
 }
@@ -229,8 +233,8 @@ function untrackedVxlan(ip: string, port: number, neighbours: readonly Ip[]): st
 }
 
 /**
- * Docker's default bridge and its gateway bridge for plugin networks. Containers on both are
- * blocked from the mesh ports. Weave Net 2 also did this for docker0.
+ * Docker's default bridge, and its gateway bridge for plugin networks. Containers on these bridges
+ * may not connect to the mesh ports. Weave Net 2 had the same restriction for docker0.
  */
 const DOCKER_BRIDGES = ['docker0', 'docker_gwbridge'];
 
@@ -249,7 +253,7 @@ const bridgedPairRules = (
   `type ${type} . ${type}; flags dynamic, timeout; timeout 10s; size 65535;`,
   '}',
   'chain switched {',
-  // Connections with DNAT may need source NAT so that replies return through this host.
+  // Skip connections with DNAT, which may need source NAT so that replies return through this host.
   'ct status dnat return',
   `iifname "${bridge}" oifname "${bridge}" ether daddr != ${bridgeMac} ` +
     `update @${BRIDGED_PAIRS_SET} { ${ip} saddr . ${ip} daddr }`,
@@ -285,7 +289,8 @@ function dnsRedirectChains(ip: string, server: DnsRedirect | null): string[] {
 const preserveSourceChain = (ip: string): string[] => [
   'chain preserve-source {',
   'type nat hook postrouting priority 0; policy accept;',
-  // The same pair of addresses may also communicate through a Service, which may need masquerading.
+  // Skip connections with DNAT. The same two workloads may also communicate through a Kubernetes
+  // Service, and that traffic may need masquerading.
   'ct status dnat return',
   `${ip} saddr . ${ip} daddr @${BRIDGED_PAIRS_SET} snat to ${ip} saddr`,
   '}',

@@ -47,8 +47,8 @@ function elementSocket({ path, inode }: NetnsHandle): NftablesElements {
 }
 
 /**
- * The netlink port IDs from which this process changes rules: its own sockets, and its `nft` child
- * processes, whose port ID is their PID.
+ * The netlink port IDs that belong to this process, used to ignore notifications about its own
+ * changes. They include the PIDs of its `nft` child processes, which use their PID as the port ID.
  */
 const ownPorts = new Set<number>();
 /** The change watchers, by network namespace inode. */
@@ -60,8 +60,8 @@ interface Listener {
 }
 
 /**
- * Notifies listeners when another process changes their tables. A thread-pool thread waits for the
- * kernel's events.
+ * Notifies listeners when another process changes their nftables tables. It waits for kernel events
+ * on a libuv worker thread.
  */
 class ExternalChangeWatcher {
   readonly #listeners = new Set<Listener>();
@@ -110,14 +110,15 @@ class ExternalChangeWatcher {
 }
 
 /**
- * Size of the reply buffer. A netlink error quotes the failed message, which is at most one rule.
+ * Size of the netlink reply buffer. It must hold an error reply, which includes a copy of the
+ * rejected rule.
  */
 const REPLY_BUFFER_BYTES = 8192;
 const GUARD_HOOK = { hook: 1, priority: 0 } as const;
 
 /**
- * Commits a batch in a workload's namespace. The socket is temporary, because there are too many
- * workloads to keep one open for each.
+ * Commits an nftables batch in a workload's network namespace. A temporary socket is used, because
+ * a host can have too many workloads to keep a socket open for each.
  */
 function commit(netns: NetnsHandle, batch: NftablesBatch, what: string): void {
   const open = () => NetfilterSocket.open([], NETLINK_NETFILTER, REPLY_BUFFER_BYTES);
@@ -155,7 +156,8 @@ export const nftTool: NftTool = {
     const isThere = name === null || chains.some((chain) => chain.name === name);
     if (chains.length === 0 || !isThere) return;
     const batch = new NftablesBatch(NFPROTO_IPV4);
-    // Add the table before deleting it, in case another process has just deleted it.
+    // Add the table before deleting it, so that the batch succeeds even if another process has
+    // already deleted the table.
     if (name === null || chains.length === 1) batch.addTable(table).deleteTable(table);
     else batch.deleteRules({ table, name }).deleteChain({ table, name });
     commit(netns, batch, `cleanup of table ${table}`);
@@ -191,8 +193,8 @@ export const nftTool: NftTool = {
     const family = Object.entries(FAMILIES).find(([, one]) => one === number)?.[0] ?? `${number}`;
     const place = `${family} ${table} ${chain}`;
     if (handle === null) return { chain: place, rule: null };
-    // List the whole ruleset tersely, because listing a single chain makes `nft` fetch all set
-    // elements in its table.
+    // List the whole ruleset with `--terse`. Listing a single chain is slower, because `nft` then
+    // fetches all set elements in the chain's table.
     const { stdout } = await run(netns, ['-t', '-a', 'list', 'ruleset']);
     const ruleset = `\n${stdout}`.split(`\ntable ${family} ${table} {`).at(-1) ?? '';
     const rules = ruleset.slice(ruleset.indexOf(`\n\tchain ${chain} {`)).split('\n');

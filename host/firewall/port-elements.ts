@@ -22,7 +22,8 @@ export interface PodPort {
 }
 
 /**
- * One field of a set key, both in `nft` syntax and as kernel bytes padded to a multiple of four.
+ * One field of an nftables set key. `text` is the field in `nft` syntax, and `bytes` is the kernel
+ * encoding, padded to a multiple of four bytes.
  */
 interface KeyPart {
   readonly text: string;
@@ -64,8 +65,8 @@ function namePart(name: string): KeyPart {
 }
 
 /**
- * Returns whether a name is safe to quote in an `nft` script. Real interface and pod names always
- * are.
+ * Returns whether a name can be safely quoted in an `nft` script. This is true for all valid
+ * interface and pod names.
  */
 const isPlain = (text: string): boolean => /^[A-Za-z0-9_.:/-]*$/.test(text);
 
@@ -122,7 +123,8 @@ const textIn = (bytes: Buffer): string => bytes.toString('latin1').replace(/\0+$
  * @param list Returns the elements of the named set.
  */
 export function decodePodPorts(list: (set: string) => readonly ListedElement[]): PodPort[] {
-  // Skip elements with a timeout, which are temporary penalties for exceeding a traffic limit.
+  // Skip elements that have a timeout. They are temporary blocks of ports that exceeded a traffic
+  // limit.
   const waiting = list('closed').filter(({ expires }) => !expires);
   const closed = new Set(waiting.map(nameIn));
   const macs = new Map(list('macs').map((one) => [nameIn(one), one.key.readUIntBE(NAME_BYTES, 6)]));
@@ -133,8 +135,8 @@ export function decodePodPorts(list: (set: string) => readonly ListedElement[]):
   ];
   for (const { one, bytes } of found) {
     const address = ipFromBytes(bytes);
-    const own = addresses.get(nameIn(one)) ?? [];
-    if (!isLinkLocal({ address })) addresses.set(nameIn(one), [...own, address]);
+    const portAddresses = addresses.get(nameIn(one)) ?? [];
+    if (!isLinkLocal({ address })) addresses.set(nameIn(one), [...portAddresses, address]);
   }
   return list('pods').map((one) => {
     const name = nameIn(one);

@@ -32,7 +32,7 @@ import {
 import { TrafficLimit } from './traffic-limit.js';
 
 export interface PortSecurityOptions {
-  /** Whether pods may only send from their own addresses (`--port-security`). */
+  /** Whether pods are restricted to their assigned source addresses (`--port-security`). */
   readonly checksPods: boolean;
   /** Whether new pods are isolated until their network policies are applied (`--expect-npc`). */
   readonly expectNpc: boolean;
@@ -40,9 +40,12 @@ export interface PortSecurityOptions {
   readonly allowsRouters?: boolean;
 }
 
-/** Number of consecutive checks, five seconds apart, after which a closed port raises a warning. */
+/**
+ * A warning is raised once a pod's port has been blocked for this many consecutive checks. Checks
+ * run every five seconds.
+ */
 const CLOSED_WARNING_CHECKS = 12;
-/** How long a port stays closed after it exceeds a traffic limit. */
+/** How long a port stays blocked after it exceeds a traffic limit. */
 const PENALTY_MS = 10_000;
 
 type DropReason = ReportPortSecurity['Dropped'][number]['Reason'];
@@ -53,10 +56,11 @@ export class PortSecurity {
   readonly #rules: ManagedTables<PortRules>;
   /** Pod ports by name. BOUNDED by the number of pods on this host. */
   readonly #ports = new Map<string, PodPort>();
-  /** The number of consecutive checks for which each port has been closed. BOUNDED by `#ports`. */
+  /** The number of consecutive checks in which each port was found blocked. BOUNDED by `#ports`. */
   #closedFor: ReadonlyMap<string, number> = new Map();
   /**
-   * Ports added since the last check began. They may be missing from that check's interface list.
+   * Ports added since the last `reconcile` call. They may be missing from the interface list passed
+   * to the next call, and must not be treated as deleted.
    */
   #recent = new Set<string>();
   readonly #traffic = new TrafficLimit();
@@ -120,7 +124,8 @@ export class PortSecurity {
     const stored = checksPods ? this.#storedPorts().filter(({ name }) => present.has(name)) : [];
     const isUntracked = (name: string): boolean =>
       name.startsWith(WORKLOAD_PORT_PREFIX) && !stored.some((port) => port.name === name);
-    // Pods that are missing from the table stay open. Network policies identify them by address.
+    // Don't block existing pods that are missing from the table. Network policies identify these
+    // pods by IP address.
     const untracked =
       checksPods && expectNpc && [...present].some(isUntracked)
         ? (await attached()).flatMap(toPodPorts).filter(({ name }) => isUntracked(name))
@@ -166,8 +171,8 @@ export class PortSecurity {
   }
 
   /**
-   * Opens ports whose network policies have been applied. Ports that have since been removed or
-   * changed are skipped.
+   * Unblocks pod ports after their network policies have been applied. Ports that have since been
+   * removed or changed are skipped.
    */
   open(ports: readonly PodPort[]): void {
     const closed = ports.filter((port) => port.isClosed && this.#ports.get(port.name) === port);
@@ -199,8 +204,9 @@ export class PortSecurity {
   }
 
   /**
-   * Returns the ports that exceed the traffic limits. Ports that are waiting for their policies are
-   * excluded, because the penalty's timeout would reopen them.
+   * Returns the ports that exceed the traffic limits. Ports that are already blocked pending
+   * network policies are excluded, because they would be unblocked when the temporary block
+   * expires.
    */
   #findFlooding(present: ReadonlySet<string>): string[] {
     const { netns } = this.#deps;
@@ -223,7 +229,7 @@ export class PortSecurity {
       const text = 'workloads exceeded the traffic limit; blocking their ports for 10 s';
       log.warn(text, { ports: names.join(' ') });
     } catch (error) {
-      // The table was just deleted, and the enforcer will restore it.
+      // Another program has probably just deleted the table. The rule enforcer will restore it.
       log.debug('failed to block ports that exceeded the traffic limit', {
         error: errorText(error),
       });
@@ -244,7 +250,8 @@ export class PortSecurity {
 
   #adaptToOldNft(error: unknown): boolean {
     const text = errorText(error);
-    // `nft` 1.0.2 reports the first error, and 0.9.3 reports the second.
+    // Older versions of `nft` reject the rules with one of these errors: 1.0.2 with "variable sized
+    // data types", and 0.9.3 with "syntax error".
     if (this.#isOldNft || !/variable sized data types|syntax error/.test(text)) return false;
     this.#isOldNft = true;
     const message = 'nft is older than 1.0.3, so pods cannot send ICMP errors or IPv6 packets';
@@ -282,8 +289,8 @@ export class PortSecurity {
   }
 
   /**
-   * Returns the external ports on which this host's own frames were recently received, which
-   * indicates a loop.
+   * Returns the external bridge ports that are part of a loop. A port is in a loop if it recently
+   * received a frame sent by this host.
    */
   loopedPorts(): readonly string[] {
     const looped = this.#list((list) => packetCountsByPort(list('looped')));
@@ -345,7 +352,10 @@ export class PortSecurity {
   }
 }
 
-/** @returns nothing for workloads that no runtime of Kubernetes attached. */
+/**
+ * Converts an attachment to a pod port. Returns an empty list if the workload was not attached
+ * through CNI.
+ */
 function toPodPorts({ target, portName, mac, cidrs }: Attachment): PodPort[] {
   if (!target.startsWith('cni:')) return [];
   const addresses = cidrs.map((cidr) => parseCidr(cidr).address);

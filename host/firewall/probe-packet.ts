@@ -10,18 +10,20 @@ import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core
 import { completeChecksum, foldSum, sumWords } from '../../fastdp/packet/checksum.js';
 
 /**
- * The IPv4 ID or IPv6 flow label of a probe. It determines whether the last chain drops the probe
- * or lets it leave the host.
+ * The values that mark a probe packet, stored in its IPv4 ID or IPv6 flow label. A probe marked
+ * `stops` is dropped after the last chain, and a probe marked `leaves` is allowed to leave the
+ * host.
  */
 export const ProbeId = { stops: 0xbeef, leaves: 0xbef0 } as const;
 /**
- * The TTL of a probe, which allows one forwarding hop. Normal packets rarely have such a low TTL.
+ * The TTL of probe packets. It allows one forwarding hop, and is low enough to distinguish probes
+ * from normal traffic.
  */
 const TTL = 2;
 /** Returns whether an IPv4 packet is a probe generated on this host. */
 export const isProbe = (packet: Buffer): boolean =>
   packet[8] === TTL && Object.values<number>(ProbeId).includes(packet.readUInt16BE(4));
-/** Hook priorities that run before and after all other chains. */
+/** The nftables hook priorities that place the probe's chains before and after all other chains. */
 const [FIRST, LAST] = [-2_000_000_000, 2_000_000_000];
 
 const TABLES: Readonly<Record<Family, { family: string; ttl: string; id: string }>> = {
@@ -81,7 +83,10 @@ const UDP_BYTES = 8;
 const SYN = 2;
 const SYN_ACK = 0x12;
 
-/** Builds the first packet of a connection or the first reply, starting at the IP header. */
+/**
+ * Builds a probe IP packet: the first packet of a connection, or the first reply if `isReply` is
+ * set.
+ */
 export function probePacket(flow: ProbeFlow, id: number, isReply = false): Uint8Array {
   const { protocol, from, fromPort, to, toPort } = flow;
   const header = HEADERS[ipFamily(from)];
@@ -136,7 +141,10 @@ export function packetSourceAddress(packet: Uint8Array): Ip {
   return ipFromBytes(packet.subarray(from, to));
 }
 
-/** Returns the flow of the reply to a probe, given the probe as it left this host. */
+/**
+ * Returns the addresses and ports that a reply to the probe would have. `packet` is the probe after
+ * any NAT on this host.
+ */
 export function replyFlow(packet: Buffer, protocol: ProbeFlow['protocol']): ProbeFlow {
   const { from, to, bytes } = headerLayout(packet);
   return {

@@ -19,20 +19,23 @@ export interface ProgramRun {
   readonly netns: NetnsHandle;
   readonly input?: string;
   /**
-   * The Debian package that provides the program. It is named in the error if the program is
-   * missing.
+   * The Debian package that provides the program. If the program is missing, the error message
+   * suggests installing this package.
    */
   readonly debianPackage: string;
   readonly onStart?: (pid: number) => void;
 }
 
 /**
- * The timeout is generous because another process may hold the nftables lock, and large rulesets
- * take seconds on a busy host. Killing a slow run would not help, as the retry would be just as
- * slow.
+ * The timeout for an external program. It is generous because another process may hold the nftables
+ * lock, and large rulesets take seconds to load on a busy host. A shorter timeout would not help,
+ * because the retry would be just as slow.
  */
 const TIMEOUT_MS = 120_000;
-/** The output limit, which is enough for a detailed listing of several thousand interfaces. */
+/**
+ * The maximum size of a program's output. It is enough for a detailed listing of several thousand
+ * interfaces.
+ */
 const MAX_OUTPUT_BYTES = 64 * 1024 * 1024;
 
 /**

@@ -34,8 +34,8 @@ export function diffTablesScript(
 }
 
 /**
- * Returns the commands that update one table. Objects are added before, and deleted after, the
- * rules that refer to them.
+ * Returns the `nft` commands that update one table. New sets and chains are created before any rule
+ * refers to them, and unused ones are deleted last.
  */
 function diffTable(before: NftTableSpec | null, after: NftTableSpec): string[] {
   const table = `${after.family} ${after.name}`;

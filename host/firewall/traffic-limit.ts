@@ -19,8 +19,8 @@ export interface PortLimits {
    */
   readonly multicasts: number;
   /**
-   * The limit for new source MAC addresses from a workload that is not a pod. The burst size is ten
-   * times the rate, to allow for VMs behind one workload.
+   * The rate limit for new source MAC addresses from a workload that is not a pod. The burst size
+   * is ten times the rate, because a single workload may host many VMs.
    */
   readonly newSources: number;
 }

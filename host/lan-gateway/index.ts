@@ -1,4 +1,7 @@
-/** The entry point of `weave route`: routing to the networks behind other hosts. */
+/**
+ * The entry point of the LAN gateway feature (`weave route`), which routes traffic to LANs behind
+ * other hosts.
+ */
 import type { Feature } from '../../api/feature.js';
 import type { Cidr } from '../../core/ip.js';
 import { LanRouteService, type LanRouteServiceDeps } from './route-service.js';
@@ -10,13 +13,22 @@ export interface LanGatewayConfig {
   readonly ipam: { readonly universe: Cidr } | null;
 }
 
-/** There is no `stop`: the periodic check ends with the scheduler, and the kernel routes remain. */
+/**
+ * The LAN gateway feature. It needs no `stop` method, because its periodic check ends with the
+ * scheduler and its kernel routes stay in place.
+ */
 export interface LanGateway extends Feature {
-  /** Ends the periodic check and waits for it, so that `weave reset` can remove the routes. */
+  /**
+   * Stops the periodic route check and waits for a running check to finish, so that `weave reset`
+   * can remove the routes.
+   */
   stopChecks(): Promise<void>;
 }
 
-/** Creates the feature. Call this before the mesh starts, so that no record is missed. */
+/**
+ * Creates the LAN gateway feature. Call this before the mesh starts, so that no route record from a
+ * peer is missed.
+ */
 export function createLanGateway(config: LanGatewayConfig, deps: LanRouteServiceDeps): LanGateway {
   const { bridge, dockerBridges, ipam } = config;
   const service = new LanRouteService(

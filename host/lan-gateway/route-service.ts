@@ -1,8 +1,7 @@
 /**
- * Implements `weave route`, which routes to LANs behind other hosts. A gateway stores the networks
- * that it offers and publishes them in the mesh's record store. Every other host routes each
- * network through the reachable gateway with the lowest peer name, or publishes the reason why it
- * does not.
+ * Implements `weave route`, which routes traffic to LANs behind other hosts. A gateway advertises
+ * its LANs in the mesh's record store. Every other host routes each LAN through the reachable
+ * gateway with the lowest peer name. A host that cannot install the route publishes the reason.
  */
 import { z } from 'zod';
 import { describeFault } from '../../api/faults.js';
@@ -34,17 +33,19 @@ import type { HostDeps } from '../linux/host-modules.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
 import type { LanGatewayState } from './state.js';
 
-/** Maximum number of networks that one gateway may offer. */
+/** Maximum number of networks that one gateway may advertise. */
 const MAX_OFFERS = 32;
 const MAX_ROUTES = 256;
-/** Number of checks without changes after which the host's routing table is read again. */
+/** If nothing else changes, the host's routing table is read again after this many checks. */
 const MAX_IDLE_CHECKS = 6;
 /**
- * The shortest prefix allowed. A larger network would divert much of every host's Internet traffic.
+ * The shortest prefix length that a gateway may advertise. A larger network would divert much of
+ * every host's Internet traffic.
  */
 const MIN_PREFIX_BITS = 8;
 /**
- * This range is never routed, because cloud metadata services expose instance credentials in it.
+ * The IPv4 link-local range. It is never routed over the overlay, because cloud metadata services
+ * in this range serve instance credentials.
  */
 const LINK_LOCAL = parseCidr('169.254.0.0/16');
 /**
@@ -58,8 +59,9 @@ const recordSchema = z.object({
   addresses: z.array(z.string().refine((text) => toIp(text) !== null)).max(MAX_OFFERS),
   offers: z.array(z.string().refine(canParse(parseNetwork))).max(MAX_OFFERS),
   /**
-   * Networks offered by other hosts that this host does not route through the overlay. `keeps`
-   * lists those for which it has its own route, and `lacks` those whose gateway it cannot reach.
+   * Advertised networks that this host does not route over the overlay. `keeps` lists the networks
+   * for which the host already has a local route. `lacks` lists the networks whose gateway is
+   * outside the host's overlay subnets.
    */
   keeps: z.array(z.string()).max(MAX_ROUTES),
   lacks: z.array(z.string()).max(MAX_ROUTES),
@@ -81,8 +83,8 @@ export interface LanRouteServiceDeps {
   readonly store: StoredState<LanGatewayState>;
   readonly env: Env;
   /**
-   * Returns whether the records of other hosts have arrived, or none are expected. Until then, the
-   * previous run's routes are left in place.
+   * Returns whether the initial sync with other hosts is complete. Until it is, the routes from the
+   * previous run are left in place.
    */
   readonly isSynced: () => boolean;
 }
@@ -100,7 +102,10 @@ export class LanRouteService {
   #idleChecks = 0;
   readonly #endChecks: () => void;
 
-  /** Construct the service before the mesh starts, so that no record is missed. */
+  /**
+   * Creates the service. Call this before the mesh starts, so that no route record from a peer is
+   * missed.
+   */
   constructor(options: LanRouteServiceOptions, deps: LanRouteServiceDeps) {
     this.#options = options;
     this.#deps = deps;
@@ -119,7 +124,7 @@ export class LanRouteService {
   }
 
   /**
-   * Starts or stops offering a network.
+   * Starts or stops advertising a route to a network.
    * @throws {RequestError} If the network is invalid or this host cannot be its gateway.
    */
   async change({ network: text, action }: RouteRequest): Promise<void> {
@@ -140,13 +145,13 @@ export class LanRouteService {
   }
 
   list(): readonly RouteView[] {
-    const { records: book, topology } = this.#deps.mesh;
+    const { records: recordStore, topology } = this.#deps.mesh;
     return [...this.#gateways()].map(([network, gateways]) => ({
       network,
       gateways: gateways.map((name) => topology.peers.get(name)?.nickname ?? ''),
       exceptions: [...topology.peers].flatMap(([name, { nickname }]) => {
         const { keeps, lacks } = this.#records.get(name) ?? EMPTY_RECORD;
-        if (!book.isOrigin(name))
+        if (!recordStore.isOrigin(name))
           return `${nickname} runs Weave Net 2, which does not support this route`;
         if (keeps.includes(network)) return `${nickname} uses its own route to ${network} instead`;
         if (!lacks.includes(network)) return [];
@@ -168,9 +173,9 @@ export class LanRouteService {
   }
 
   async #check(): Promise<void> {
-    const { store, isSynced: knowsOthers } = this.#deps;
+    const { store, isSynced } = this.#deps;
     const isIdle = this.#records.size + store.state.routes.length === 0;
-    const inputs = JSON.stringify([[...this.#gateways()], store.state.routes, knowsOthers()]);
+    const inputs = JSON.stringify([[...this.#gateways()], store.state.routes, isSynced()]);
     if (inputs === this.#lastInputs && (isIdle || ++this.#idleChecks < MAX_IDLE_CHECKS)) return;
     this.#idleChecks = 0;
     await this.#queue.run('', () => this.#apply());
@@ -178,9 +183,13 @@ export class LanRouteService {
   }
 
   async #apply(): Promise<void> {
-    const { host, hostDeps, isSynced: knowsOthers } = this.#deps;
+    const { host, hostDeps, isSynced } = this.#deps;
     const { ip, netns } = hostDeps;
-    const [own, links, exposed] = [this.#ownRoutes(), ip.links(netns.host), this.#exposed()];
+    const [localRoutes, links, exposed] = [
+      this.#ownRoutes(),
+      ip.links(netns.host),
+      this.#exposed(),
+    ];
     const offers = this.#offers();
     const addresses = offers.length === 0 ? [] : exposed.map(({ address }) => address);
     const record: RouteRecord = {
@@ -199,15 +208,16 @@ export class LanRouteService {
       const gateway = gateways
         .flatMap((name) => this.#records.get(name)?.addresses as Ip[])
         .find(isOnLink);
-      if (this.#overlapsOverlay(destination) || covers(own, destination)) record.keeps.push(text);
+      if (this.#overlapsOverlay(destination) || covers(localRoutes, destination))
+        record.keeps.push(text);
       else if (gateway === undefined) record.lacks.push(text);
       else routes.push({ destination, gateway, device: this.#options.bridge });
     }
     const reached = routes.map(({ destination }) => destination);
     await host.setLans({ offered: offers.map(parseNetwork), reached });
     this.#publish(record);
-    if (!knowsOthers()) return;
-    const smaller = own.filter(({ destination }) => covers(routes, destination));
+    if (!isSynced()) return;
+    const smaller = localRoutes.filter(({ destination }) => covers(routes, destination));
     const containers = links
       .filter(({ name }) => isDockerBridge(name, this.#options.dockerBridges))
       .flatMap((link) => link.addresses.filter(({ address }) => !isIpv6(address)));
@@ -217,7 +227,8 @@ export class LanRouteService {
   }
 
   /**
-   * Returns the stored networks that this host can currently route to, and warns about the rest.
+   * Returns the configured networks that this host can currently advertise. Raises a health warning
+   * for each of the other configured networks.
    */
   #offers(): string[] {
     const { store, env } = this.#deps;
@@ -231,22 +242,26 @@ export class LanRouteService {
   }
 
   #publish(record: RouteRecord): void {
-    const { records: book, topology } = this.#deps.mesh;
+    const { records: recordStore, topology } = this.#deps.mesh;
     const [self, text] = [topology.self.name, JSON.stringify(record)];
     if (text === JSON.stringify(this.#records.get(self) ?? EMPTY_RECORD)) return;
     const isBlank = text === JSON.stringify(EMPTY_RECORD);
     if (isBlank) this.#records.delete(self);
     else this.#records.set(self, record);
-    book.publish(HOST_RECORD_TYPE.routes, 0, utf8(isBlank ? '' : text));
+    recordStore.publish(HOST_RECORD_TYPE.routes, 0, utf8(isBlank ? '' : text));
   }
 
-  /** Returns the reason why this host cannot be a gateway for the network, or null if it can. */
+  /**
+   * Returns the reason why this host cannot be a gateway for the network, or null if there is no
+   * obstacle.
+   */
   #offerProblem(network: Cidr): string | null {
     const { ip, sysctl, netns } = this.#deps.hostDeps;
     const name = formatCidr(network);
     if (this.#overlapsOverlay(network)) return `${name} overlaps the overlay network`;
     if (this.#exposed().length === 0) return "this host has no overlay address; run 'weave expose'";
-    // Default routes are ignored, because packets could loop between two gateways.
+    // A default route does not count as a route to the network, because packets could loop between
+    // two gateways.
     const reachesNetwork = (route: RouteState): boolean =>
       covers([route], network) &&
       !['', this.#options.bridge].includes(route.device) &&

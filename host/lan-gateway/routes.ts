@@ -1,4 +1,4 @@
-/** The HTTP routes behind `weave route`. */
+/** The HTTP API endpoints that `weave route` calls. */
 import { z } from 'zod';
 import { LanRouteEndpoints } from '../../api/rules.js';
 import { getRoute, postRoute, type Route } from '../../core/io/route-helpers.js';

@@ -1,8 +1,8 @@
-/** The key of `state.json` that belongs to `weave route`. */
+/** The LAN gateway's section of `state.json`. */
 import { z } from 'zod';
 
 export const lanGatewayState = z.object({
-  /** The networks that this host offers to its peers, in CIDR notation. */
+  /** The networks that this host advertises to its peers, in CIDR notation. */
   routes: z.array(z.string()).default([]),
 });
 

@@ -16,8 +16,8 @@ export interface KernelTableUsage {
 }
 
 /**
- * Number of checks (five minutes) for which a warning is kept, because a table tends to drain and
- * fill repeatedly.
+ * The number of checks for which a warning stays active (five minutes in total). A table under
+ * pressure tends to fill and drain repeatedly.
  */
 const WARNING_CHECKS = 60;
 const FULL_RATIO = 0.95;

@@ -42,28 +42,28 @@ export interface NetnsHandle {
  * state.
  */
 export interface VethPairSpec {
-  /** The name of the host end, which is attached to the bridge. */
+  /** The name of the veth's host-side interface, which is attached to the bridge. */
   readonly port: string;
   readonly bridge: string;
-  /** The name of the peer end, which is created in `netns`. */
+  /** The name of the veth's workload-side interface, which is created in `netns`. */
   readonly name: string;
   readonly netns: NetnsHandle;
-  /** The MAC address of the peer end, or null for a random address. */
+  /** The MAC address of the workload-side interface, or null for a random address. */
   readonly mac: Mac | null;
   /** The MTU of both ends, or null to use the bridge's MTU. */
   readonly mtu: number | null;
-  /** The interface alias of the host end, at most 255 bytes. */
+  /** The alias of the host-side interface, at most 255 bytes. */
   readonly alias?: string;
 }
 
 export interface UnderlayPlan {
   /** The name of the overlay bridge. */
   readonly bridge: string;
-  /** The overlay's own subnets. */
+  /** The overlay subnets in which this host has an address. */
   readonly overlay: readonly Cidr[];
-  /** The lowest of the router's consecutive ports. */
+  /** The mesh port (`--port`), which is the first of the router's consecutive ports. */
   readonly meshPort: number;
-  /** The remote ports used to connect to other hosts. */
+  /** The destination ports that this router uses to connect to other hosts. */
   readonly peerPorts: readonly number[];
 }
 
@@ -85,7 +85,7 @@ export interface IpTool {
    * Returns the interface with the given name or index, or null if there is none.
    * @throws {SysError} If the netlink request fails.
    */
-  link(netns: NetnsHandle, which: string | number): LinkState | null;
+  link(netns: NetnsHandle, nameOrIndex: string | number): LinkState | null;
   /**
    * Returns the routes in the main table. The family defaults to IPv4.
    * @throws {SysError} If the netlink request fails.
@@ -108,8 +108,8 @@ export interface IpTool {
    */
   addVethPair(plan: VethPairSpec): Pick<LinkState, 'index' | 'mac'>;
   /**
-   * Deletes a host interface and its veth peer. This is asynchronous because it takes the kernel
-   * several milliseconds. It also succeeds if the interface is already gone.
+   * Deletes a host interface and its veth peer. The method is asynchronous because the kernel takes
+   * several milliseconds. It succeeds even if the interface no longer exists.
    * @throws {SysError} If the netlink request fails.
    */
   remove(index: number): Promise<void>;
@@ -120,12 +120,12 @@ export interface IpTool {
   pinMtu(netns: NetnsHandle, bridge: string, mtuBytes: number): void;
   /**
    * Installs routing rules that send replies to external clients over the default route, even if
-   * their addresses are within the overlay range. Idempotent.
-   * @param own This host's overlay address, or null to remove the rules.
-   * @param hasOtherRoutes Whether the default route may have changed since the last call.
+   * the client's address is within the overlay range. Idempotent.
+   * @param overlayAddress This host's overlay address, or null to remove the rules.
+   * @param routesChanged Whether the default route may have changed since the last call.
    * @throws {SysError} If the netlink request fails.
    */
-  syncReplyRoutes(netns: NetnsHandle, own: Cidr | null, hasOtherRoutes: boolean): void;
+  syncReplyRoutes(netns: NetnsHandle, overlayAddress: Cidr | null, routesChanged: boolean): void;
   /**
    * Installs routing rules that keep the mesh's own traffic off the overlay, or removes them if
    * `plan` is null. Call this at startup and whenever routes change. Idempotent.
@@ -156,13 +156,13 @@ export interface ElementChange {
   /** Elements to delete. Elements that do not exist are ignored. */
   readonly removed: readonly SetElement[];
   readonly added: readonly SetElement[];
-  /** Base chains to hook or unhook in the same transaction. */
+  /** Base chains to add to or remove from their netfilter hooks in the same transaction. */
   readonly hooks?: { readonly chains: readonly ChainHook[]; readonly isHooked: boolean };
 }
 
 /**
- * A filter inside a workload that only accepts multicast from an interface's own subnets. Each
- * interface has its own chain.
+ * An nftables filter in a workload's namespace that only accepts multicast sent from the
+ * interface's subnets. Each interface has a separate chain.
  */
 export interface MulticastGuard {
   readonly table: string;
@@ -218,7 +218,10 @@ export interface NftTool {
    * @throws {SysError} If the netlink request fails.
    */
   listChains(netns: NetnsHandle): readonly ListedChain[];
-  /** Returns the chain of a trace step as `FAMILY TABLE CHAIN`, and its rule in `nft` syntax. */
+  /**
+   * Looks up the rule that an nftrace event refers to. Returns the chain as `FAMILY TABLE CHAIN`,
+   * and the rule in `nft` syntax.
+   */
   describeRule(
     netns: NetnsHandle,
     step: Pick<TraceStep, 'family' | 'table' | 'chain' | 'handle'>,
@@ -246,7 +249,9 @@ export interface PacketTool {
 }
 
 export interface NetnsTool {
-  /** The router's own namespace, or a substitute in tests. */
+  /**
+   * The host's network namespace, in which the router runs. Tests can substitute another namespace.
+   */
   readonly host: NetnsHandle;
   /**
    * Opens the namespace at `path`. Resource exhaustion errors are rethrown unchanged (see
@@ -263,13 +268,13 @@ export interface NetnsTool {
   /** Returns the full ID of the container that a process runs in, or null if there is none. */
   containerOf(pid: number): string | null;
   /**
-   * Returns the namespace's ID (nsid) as seen from the host, or null if it has none. It matches the
-   * `peerNetnsId` of host interfaces whose peer is in that namespace.
+   * Returns the namespace's ID (nsid) as seen from the host, or null if no ID is assigned. The ID
+   * equals the `peerNetnsId` of host veths that lead into the namespace.
    */
   idOf(netns: NetnsHandle): number | null;
   /**
-   * Returns every namespace that has a name or a process, without duplicates. Throws if the host is
-   * out of file descriptors or memory.
+   * Returns every network namespace that is named in /run/netns or used by a process, without
+   * duplicates. Throws if the host is out of file descriptors or memory.
    */
   list(): readonly KnownNetns[];
   /**
@@ -305,8 +310,8 @@ export interface IptablesLegacyFilter {
   /** Output interfaces for which a rule drops all packets. */
   readonly droppedTo: ReadonlySet<string>;
   /**
-   * The UDP port ranges that are open on this host. `from` is the input interface, or empty for
-   * any.
+   * The UDP port ranges that the `INPUT` chain accepts. `from` is the input interface, or an empty
+   * string for all interfaces.
    */
   readonly openPorts: readonly {
     readonly from: string;
@@ -324,7 +329,7 @@ export interface KnownNetns {
   readonly inode: number;
 }
 
-/** The cumulative receive counters of each port, sampled at `atMs`. */
+/** The cumulative receive counters of each bridge port, sampled at time `atMs`. */
 export interface PortTraffic {
   readonly atMs: number;
   readonly ports: ReadonlyMap<string, { readonly frames: number; readonly bytes: number }>;

@@ -3,8 +3,8 @@ import { withNetns } from '../../sys/netns.js';
 import type { NetnsHandle } from './host-modules.js';
 
 /**
- * Runs `work` in the namespace. It must be synchronous, because the calling thread switches
- * namespace for the duration.
+ * Runs `work` inside the network namespace. `work` must be synchronous, because the calling thread
+ * returns to its previous namespace as soon as `work` returns.
  */
 export const insideNetns = <T>(netns: NetnsHandle, work: () => T): T =>
   netns.path === null ? work() : withNetns(netns.path, work);

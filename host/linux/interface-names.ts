@@ -21,13 +21,13 @@ export const WORKLOAD_PORT_PREFIX = 'vethwepl';
 /** The veth name prefixes for Docker network endpoints, in this version and in Weave Net 2. */
 export const ENDPOINT_PORT_PREFIXES = ['vethwed', 'vethwl'] as const;
 /**
- * The name prefix of overlay ports. All other interfaces with `INTERFACE_PREFIX` are workload
- * ports.
+ * The name prefix of the bridge ports that lead to other hosts (the TAP and VXLAN devices). All
+ * other interfaces that start with `INTERFACE_PREFIX` belong to workloads.
  */
 export const HOST_PORT_PREFIX = `${INTERFACE_PREFIX}-`;
 /**
- * Interface groups for the active overlay port and for workload ports. nftables matches groups
- * faster than names, and the rules fall back to names for ports without a group.
+ * The interface group numbers of the overlay port and of workload ports. The nftables rules match
+ * on groups because that is faster than matching on names.
  */
 export const HOST_PORT_GROUP = 0x574e;
 export const WORKLOAD_PORT_GROUP = 0x574f;
@@ -58,9 +58,9 @@ const SUFFIX_LIMIT = 36 ** SUFFIX_LENGTH;
 export const workloadPortName = (netnsInode: number): string => portNameOf(netnsInode);
 
 /**
- * Returns the port name for a CNI attachment. It is derived from the attachment's ID, because the
- * runtime may delete an attachment after its namespace is gone, and monitoring tools may overwrite
- * the alias.
+ * Returns the name of the host-side veth for a CNI attachment. The name is derived from the
+ * attachment's ID, so that the interface can be found even if its namespace is gone or its alias
+ * was overwritten.
  */
 export const podPortName = (ident: string): string =>
   portNameOf(createHash('sha256').update(ident).digest().readUIntBE(0, 6));

@@ -22,7 +22,7 @@ export interface LinkSettings {
 export type IpChange =
   /** Creates a bridge with STP and multicast snooping disabled. */
   | { readonly addBridge: string; readonly mac: string; readonly mtu: number }
-  /** Disables STP and the multicast querier, either of which can disconnect ports. */
+  /** Disables STP and the multicast querier on a bridge. Both can block traffic to bridge ports. */
   | { readonly disableStpAndQuerier: string }
   | {
       readonly setBridge: string;

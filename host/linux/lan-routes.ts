@@ -12,8 +12,8 @@ import { syncRouteTable } from './underlay-routes.js';
 import { withNetlink } from './with-netlink.js';
 
 /**
- * The rule priority. It comes after other programs' rules, such as a VPN's, and before the rules in
- * reply-routes.ts.
+ * The priority of the LAN routing rules. They are evaluated after the rules of other programs, such
+ * as VPNs, and before the rules in reply-routes.ts.
  */
 const PRIORITY = 32_760;
 

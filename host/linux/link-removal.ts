@@ -12,7 +12,10 @@ import { WORKLOAD_PORT_GROUP } from './interface-names.js';
 /** The netlink operations needed to delete interfaces. */
 export type RemovalNetlink = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
 
-/** The lowest interface group used for deletion batches. It is above the groups that ports use. */
+/**
+ * The lowest interface group number used for batch deletion. It is higher than the group numbers
+ * assigned to bridge ports.
+ */
 const FIRST_GROUP = WORKLOAD_PORT_GROUP + 1;
 const GROUPS_END = 2 ** 31;
 
@@ -23,7 +26,10 @@ export class LinkRemoval {
   #next: Promise<void> | null = null;
   #running: Promise<void> = Promise.resolve();
 
-  /** @param open Opens a netlink socket for one batch. */
+  /**
+   * Creates the batch remover.
+   * @param open Opens a netlink socket for one batch.
+   */
   constructor(open: () => RemovalNetlink) {
     this.#open = open;
   }
@@ -61,7 +67,10 @@ export class LinkRemoval {
   }
 }
 
-/** Runs `work` and ignores ENODEV, because a veth disappears together with its peer's namespace. */
+/**
+ * Runs `work` and ignores ENODEV. The kernel deletes a veth automatically when its peer's namespace
+ * is destroyed.
+ */
 function ignoreMissing(work: () => void): void {
   try {
     work();

@@ -29,7 +29,7 @@ export interface LinkState {
   readonly isMulticastRouter: boolean;
   /** The interface group, which is 0 by default. */
   readonly group: number;
-  /** The interface alias. `weave attach` stores the workload's target in it. */
+  /** The interface alias. `weave attach` stores the workload's name or ID in the alias. */
   readonly alias: string;
   /** Whether this is a bridge with STP enabled. */
   readonly stp: boolean;
@@ -46,7 +46,10 @@ export interface LinkState {
 
 /** A workload with an interface on the bridge, as found by host/bridge/list-workloads.ts. */
 export interface Attachment {
-  /** The target given to `weave attach`, or else the namespace's name or a PID. */
+  /**
+   * The workload identifier that was passed to `weave attach`. If that is unknown, it is the
+   * namespace's name or a PID.
+   */
   readonly target: string;
   /** The workload's ID in the address allocator. */
   readonly ident: string;

@@ -26,24 +26,24 @@ export const readLinks = (netns: NetnsHandle): LinkState[] =>
  * interfaces.
  * @throws {SysError} If the netlink request fails.
  */
-export const readLink = (netns: NetnsHandle, which: string | number): LinkState | null =>
+export const readLink = (netns: NetnsHandle, nameOrIndex: string | number): LinkState | null =>
   withNetlink(netns, (netlink) => {
-    const link = find(netlink, which);
+    const link = find(netlink, nameOrIndex);
     if (link === null) return null;
     return toLinkState(link, (index) => find(netlink, index)?.name ?? null, netlink.addresses());
   });
 
-function find(netlink: RouteNetlink, which: string | number): Link | null {
-  if (which === 0) return null;
+function find(netlink: RouteNetlink, nameOrIndex: string | number): Link | null {
+  if (nameOrIndex === 0) return null;
   try {
-    return netlink.link(which);
+    return netlink.link(nameOrIndex);
   } catch (error) {
     if (hasErrno(error, Errno.ENODEV)) return null;
     throw error;
   }
 }
 
-// The fields are copied explicitly, because object spread would dominate the run time.
+// Copy the fields explicitly, because object spread is too slow for thousands of interfaces.
 const toLinkState = (
   link: Link,
   nameOf: NameOf,

@@ -179,12 +179,12 @@ function nameOf(dirs: readonly string[], inode: number): string | null {
 }
 
 /**
- * Returns the container ID in a process's cgroup path, where container engines put it. Source:
- * cgroups(7).
+ * Returns the container ID found in a process's cgroup path, or null if the process is not in a
+ * container. Source: cgroups(7).
  */
 function containerOf(cgroupFile: string): string | null {
   try {
-    // With nested containers, the last ID is the innermost one.
+    // With nested containers, the last ID in the path belongs to the innermost container.
     return (
       readFileSync(cgroupFile, 'utf8')
         .match(/[0-9a-f]{64}/g)

@@ -22,7 +22,10 @@ import { type Route, type RoutingRule, RT_TABLE_MAIN } from '../../sys/netlink/r
 import type { NetnsHandle } from './host-modules.js';
 import { withNetlink } from './with-netlink.js';
 
-/** The rules come just before the main table, so that other programs' rules take precedence. */
+/**
+ * The priority of the first reply routing rule. The rules are evaluated just before the main table,
+ * so other programs' rules take precedence.
+ */
 const FIRST_PRIORITY = 32_762;
 const NO_ADDRESS = parseCidr('0.0.0.0/32');
 const ANY_ADDRESS = parseCidr('0.0.0.0/0');
@@ -84,10 +87,9 @@ function rulesFor(overlayAddress: Cidr): readonly RoutingRule[] {
 }
 
 /**
- * Returns the routing rules that this module installed. Rules that were restored with `ip rule add`
- * have lost their protocol tag, so they are also recognised by the range in the rule for the reply
- * table. A user's rule that sends the whole range to the main table, to bypass a VPN, is not
- * included.
+ * Returns the routing rules that this module installed. Rules restored with `ip rule add` lose
+ * their protocol tag, so rules are also recognised by their destination range. A user's rule that
+ * sends the whole overlay range to the main table (to bypass a VPN) is not included.
  */
 export function selectReplyRules(rules: readonly RoutingRule[]): RoutingRule[] {
   const ranges = rules
@@ -107,10 +109,8 @@ export function selectReplyRules(rules: readonly RoutingRule[]): RoutingRule[] {
 
 const serialise = (rules: readonly RoutingRule[], routes: readonly Route[]): string =>
   JSON.stringify([
-    rules.map(
-      ({ priority, source, destination, isLocalOrigin: isOwn, table, suppressPrefixLength }) => {
-        return [priority, source, destination, isOwn, table, suppressPrefixLength];
-      },
-    ),
+    rules.map(({ priority, source, destination, isLocalOrigin, table, suppressPrefixLength }) => {
+      return [priority, source, destination, isLocalOrigin, table, suppressPrefixLength];
+    }),
     routes.map(({ gateway, device }) => [gateway, device]),
   ]);

@@ -28,7 +28,8 @@ export function createSysctlTool(procPath: string, health: Health): SysctlTool {
       writeFileSync(pathOf(key), value);
     } catch (error) {
       const code = errorCode(error);
-      // The kernel has no IPv6 support, or is too old to have this setting.
+      // Ignore missing sysctls. The kernel either has no IPv6 support or is too old to have this
+      // setting.
       if (code === 'ENOENT') return;
       failures.set(settingOf(key), code);
       const codes = [...new Set(failures.values())].join(', ');

@@ -1,8 +1,8 @@
 /**
- * Prevents the mesh's own traffic from being routed into the overlay. A user may add a route over
- * the overlay, such as a default route through another host. While such a route exists, local
- * traffic to and from the router's ports uses a separate table. That table contains all other
- * routes, including any that the overlay route replaced.
+ * Prevents the mesh's traffic from being routed into the overlay. A user may add a route over the
+ * overlay, such as a default route through another host. While such a route exists, traffic to and
+ * from the router's ports uses a separate routing table. That table contains the host's underlay
+ * routes, including any route that the user's route replaced.
  */
 import {
   REPLY_ROUTING_TABLE,
@@ -32,16 +32,22 @@ import type { NetnsHandle, UnderlayPlan } from './host-modules.js';
 import { withNetlink } from './with-netlink.js';
 
 /**
- * The default priority of the first rule. It comes before other rules that select the main table,
- * and after typical source-based rules.
+ * The default priority of the first underlay routing rule. The rule is evaluated after typical
+ * source-based rules, and before other rules that select the main table.
  */
 const FIRST_PRIORITY = 32_750;
-/** The number of priorities used, one for each kind of rule. */
+/**
+ * The number of consecutive rule priorities used: one each for source ports, destination ports and
+ * source addresses.
+ */
 const PRIORITIES = 3;
 const FAMILIES = [4, 6] as const;
 const ANY: Readonly<Record<Family, Cidr>> = { 4: parseCidr('0.0.0.0/0'), 6: parseCidr('::/0') };
 
-/** The number of consecutive router ports: the mesh, VXLAN and LAN discovery. */
+/**
+ * The number of consecutive ports that the router uses: one each for the mesh, VXLAN and LAN
+ * discovery.
+ */
 const PORTS = 3;
 const LOOPBACK = 1;
 const KNOWN_TABLES = [...KERNEL_TABLES, REPLY_ROUTING_TABLE, UNDERLAY_ROUTING_TABLE];
@@ -51,7 +57,8 @@ const KNOWN_TABLES = [...KERNEL_TABLES, REPLY_ROUTING_TABLE, UNDERLAY_ROUTING_TA
 const MAX_OWN_ADDRESSES = 16;
 
 /**
- * Maintains the underlay routing table, and remembers underlay routes in case they are replaced.
+ * Maintains the underlay routing table. It remembers the host's underlay routes, so that they
+ * remain usable after the user replaces them with routes over the overlay.
  */
 export class UnderlayRoutes {
   #known: readonly Route[] = [];
@@ -70,30 +77,31 @@ export class UnderlayRoutes {
     const all = netlink.routes(family).filter((route) => route.device !== 0);
     const others = all.filter((route) => !overlay.has(route.device));
     const over = all.filter((route) => overlay.has(route.device));
-    // Keep the routes to the overlay's own subnets, because workloads may use the same port
-    // numbers.
+    // Keep the routes to the overlay subnets in the table, because workloads may use the same port
+    // numbers as the router.
     const toOverlay = over.filter((route) => isOverlaySubnet(route.destination, plan));
     const overlayRules = rulesOver(netlink, family, overlay, plan);
     const isDiverted = over.length > toOverlay.length || overlayRules.length > 0;
     const devices = new Set(links.flatMap(({ index }) => (overlay.has(index) ? [] : index)));
-    // After a restart, the replaced routes are only known from the kernel's table.
+    // After a router restart, recover the remembered routes from the underlay routing table in the
+    // kernel.
     const kept = (this.#known.length > 0 ? this.#known : before).filter(
       ({ destination, device }) => ipFamily(destination.address) === family && devices.has(device),
     );
     const last = { ...UNREACHABLE, destination: ANY[family] };
     const wanted = isDiverted ? unique([...others, ...toOverlay, ...kept, last]) : [];
     syncRouteTable(netlink, before, wanted, UNDERLAY_ROUTING_TABLE);
-    const own = isDiverted ? ownAddresses(netlink, family, devices) : [];
+    const localAddresses = isDiverted ? listUnderlayAddresses(netlink, family, devices) : [];
     const first = Math.min(
       FIRST_PRIORITY,
       ...overlayRules.map((rule) => rule.priority - PRIORITIES),
     );
     const rules =
-      isDiverted && plan !== null ? rulesFor(family, plan, own, Math.max(first, 1)) : [];
+      isDiverted && plan !== null ? rulesFor(family, plan, localAddresses, Math.max(first, 1)) : [];
     setRules(netlink, family, rules);
     if (isDiverted) return wanted.filter((route) => route.device !== 0);
-    // Remember a deleted default route, because users typically delete it before adding its
-    // replacement.
+    // Keep remembering a default route after it is deleted. Users typically delete the default
+    // route before they add a new one over the overlay.
     return unique([...others, ...kept.filter(({ destination }) => destination.prefixLength === 0)]);
   }
 }
@@ -102,14 +110,14 @@ export class UnderlayRoutes {
 export const describeUnderlayRoutes = (netns: NetnsHandle): string[] =>
   withNetlink(netns, (netlink) =>
     FAMILIES.flatMap((family) => [
-      ...ownRules(netlink, family).map(({ priority }) => `rule ${priority}`),
+      ...listUnderlayRules(netlink, family).map(({ priority }) => `rule ${priority}`),
       ...netlink
         .routes(family, UNDERLAY_ROUTING_TABLE)
         .map(({ destination }) => `${formatCidr(destination)} via the underlay`),
     ]),
   );
 
-const ownRules = (netlink: RouteNetlink, family: Family): readonly RoutingRule[] =>
+const listUnderlayRules = (netlink: RouteNetlink, family: Family): readonly RoutingRule[] =>
   netlink.rules(family).filter(({ table }) => table === UNDERLAY_ROUTING_TABLE);
 
 /**
@@ -125,10 +133,7 @@ function overlayDevices(links: readonly Link[], plan: UnderlayPlan | null): Read
   return new Set(links.filter(isOver).map(({ index }) => index));
 }
 
-/**
- * Returns the user's routing rules that select a table which routes external traffic over the
- * overlay.
- */
+/** Returns the user's policy routing rules that send external traffic over the overlay. */
 const rulesOver = (
   netlink: RouteNetlink,
   family: Family,
@@ -153,8 +158,8 @@ const isOverlaySubnet = (destination: Cidr, plan: UnderlayPlan | null): boolean 
   );
 
 /**
- * The target of the fallback unreachable route. Without it, a host with no underlay route would
- * dial its peers over the overlay.
+ * The next hop of the catch-all `unreachable` route. Without that route, a host that has no
+ * underlay route would dial its peers over the overlay.
  */
 const UNREACHABLE = { device: 0, gateway: null };
 
@@ -188,7 +193,7 @@ export function syncRouteTable(
 }
 
 /** Returns this host's underlay addresses. */
-const ownAddresses = (
+const listUnderlayAddresses = (
   netlink: RouteNetlink,
   family: Family,
   underlay: ReadonlySet<number>,
@@ -202,7 +207,7 @@ const ownAddresses = (
 function rulesFor(
   family: Family,
   { meshPort, peerPorts }: UnderlayPlan,
-  own: readonly Cidr[],
+  localAddresses: readonly Cidr[],
   first: number,
 ): readonly RoutingRule[] {
   const ports: PortRange = { first: meshPort, last: meshPort + PORTS - 1 };
@@ -211,8 +216,8 @@ function rulesFor(
   const sources = lanes.last < 65_535 ? [ports, lanes] : [ports];
   const others = peerPorts.filter((port) => port < ports.first || port > ports.last);
   const dialled = [ports, ...others.map((port) => ({ first: port, last: port }))];
-  // Match only locally generated packets. Containers' traffic to the same ports follows the user's
-  // route.
+  // Match only locally generated packets. Traffic from containers to the same ports still follows
+  // the user's route.
   const any = {
     source: ANY[family],
     destination: ANY[family],
@@ -225,12 +230,12 @@ function rulesFor(
     ...dialled.map((range) => ({ ...rule, priority: first + 1, destinationPorts: range })),
     // Strict reverse path filtering looks up the return route without port numbers, so also match
     // by source address.
-    ...own.map((source) => ({ ...rule, priority: first + 2, source })),
+    ...localAddresses.map((source) => ({ ...rule, priority: first + 2, source })),
   ];
 }
 
 function setRules(netlink: RouteNetlink, family: Family, wanted: readonly RoutingRule[]): void {
-  const present = ownRules(netlink, family);
+  const present = listUnderlayRules(netlink, family);
   // Compare the full rules, because the router's port may have changed since the last run.
   if (rulesKey(present) === rulesKey(wanted)) return;
   for (const rule of present) netlink.deleteRule(rule);

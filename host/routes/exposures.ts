@@ -33,12 +33,18 @@ import type { HostDeps } from '../linux/host-modules.js';
 import { KERNEL_PORT_NAME } from '../linux/interface-names.js';
 import type { LinkState } from '../linux/link-state.js';
 
-/** Maximum number of exposed addresses. Each one adds rules to the forwarding path. */
+/**
+ * Maximum number of overlay addresses that the host may have. Each address adds firewall rules to
+ * the forwarding path.
+ */
 const MAX_EXPOSURES = 256;
 
-/** The stored form of an exposed address. */
+/** A host overlay address (`weave expose`), as stored on disk. */
 export interface ExposureRecord {
-  /** The address in CIDR notation. An IPv4 address implies its derived IPv6 address. */
+  /**
+   * The address in CIDR notation. For an IPv4 address, the derived IPv6 address is also assigned
+   * but is not stored.
+   */
   readonly cidr: string;
   readonly masquerade: boolean;
   /**
@@ -48,15 +54,23 @@ export interface ExposureRecord {
   readonly automatic: boolean;
 }
 
-/** Persistent storage for the exposed addresses. The bridge is reconciled to match it. */
+/**
+ * Persistent storage for the host's overlay addresses. The router keeps the bridge's addresses in
+ * sync with the stored list.
+ */
 export interface ExposureStore {
-  /** Returns the stored addresses, or null if none have ever been chosen for this host. */
+  /**
+   * Returns the stored addresses, or null if this host has never been assigned an overlay address.
+   */
   read(): readonly ExposureRecord[] | null;
   /** Replaces the stored addresses. The caller flushes them to disk before it reports success. */
   write(exposures: readonly ExposureRecord[]): void;
 }
 
-/** Returns the reason why the host cannot use an address, or null if it can. */
+/**
+ * A function that returns the reason why an address cannot be assigned to the bridge, or null if
+ * the address is usable.
+ */
 export type AddressCheck = (cidr: Cidr) => string | null;
 
 /** Global unicast IPv6 addresses are routable, so they are not masqueraded. */
@@ -73,7 +87,7 @@ export interface ExposureOptions {
   readonly store: ExposureStore;
   /** Whether network policies are enabled. */
   readonly expectNpc: boolean;
-  /** Subnets to which data traffic is not encrypted (`--trusted-subnets`). */
+  /** Subnets within which data traffic is sent unencrypted (`--trusted-subnets`). */
   readonly trustedSubnets: readonly Cidr[];
 }
 
@@ -88,17 +102,22 @@ export class ExposureManager {
    * MAX_EXPOSURES.
    */
   #withheld: ReadonlyMap<string, string> = new Map();
-  /** The host's nftables tables. Their state is the `nft` script that creates them. */
+  /**
+   * The host's nftables tables. The desired state is represented by the `nft` script that creates
+   * the tables.
+   */
   readonly #rules: ManagedTables<string>;
   #neighbours: readonly Ip[] = [];
   #lans = NO_LANS;
   #nameServer: DnsRedirect | null = null;
   /**
-   * The error with which the kernel rejected the DNS redirect rules, or null. While it is set,
-   * those rules are omitted.
+   * The kernel's error message if it rejected the DNS redirect rules, otherwise null. The redirect
+   * rules are omitted while this is set.
    */
   #dnsRedirectError: string | null = null;
-  /** The address ranges that are exempt from masquerading, or null if the option is disabled. */
+  /**
+   * The address ranges that are exempt from masquerading, or null if all traffic is masqueraded.
+   */
   #keepSourcesTo: readonly string[] | null = null;
   readonly #foreign: ForeignChains;
 
@@ -292,9 +311,9 @@ export class ExposureManager {
   }
 
   /**
-   * Returns which of an exposed address and its derived IPv6 address are missing from the bridge.
-   * IPv6 addresses are compared without their prefix length, because Linux allows each one only
-   * once.
+   * Returns the addresses that are missing from the bridge, out of the given address and its
+   * derived IPv6 address. IPv6 addresses are compared without their prefix length, because Linux
+   * does not allow the same IPv6 address twice on an interface.
    */
   #missing({ addresses }: LinkState, exposed: Cidr): readonly Cidr[] {
     return this.#deps.twins
@@ -367,15 +386,15 @@ export class ExposureManager {
     await this.#rules.settle();
     const knewNat = this.#foreign.hasNat;
     await this.#foreign.apply(this.#networks(), this.#bridge.require().links);
-    // The router's rules depend on whether other NAT rules exist, which is only known after the
-    // first scan.
+    // Apply the router's rules again if the scan found that other programs' NAT rules have appeared
+    // or disappeared.
     if (this.#foreign.hasNat !== knewNat) await this.#rules.settle();
     this.#updateHealth();
   }
 
   /**
-   * Retries without the DNS redirect, because some kernels lack NAT support and the other rules are
-   * more important.
+   * Disables the DNS redirect after the kernel rejects the ruleset, and returns whether to retry.
+   * Some kernels lack NAT support, and the remaining rules must still be applied.
    */
   #disableDnsRedirect(error: unknown): boolean {
     const hadRedirect = this.#hasDnsRedirect;
@@ -411,13 +430,16 @@ export class ExposureManager {
     });
   }
 
-  /** Returns the interface through which other hosts are reached. Most hosts have only one. */
+  /**
+   * Returns the underlay interface through which this host reaches its peers. Most hosts have only
+   * one such interface.
+   */
   #underlayAmong(links: readonly LinkState[]): LinkState | null {
     const { ip, netns } = this.#deps;
     const [neighbour] = this.#neighbours;
     const device = neighbour === undefined ? null : ip.egressDevice(netns.host, neighbour);
-    // Neighbours are not known for the first 30 s, so fall back to the first interface with an
-    // address.
+    // Peer addresses are unknown for the first 30 s after startup. Until then, use the first
+    // interface that has an address.
     const isUnderlay = ({ name, addresses }: LinkState): boolean =>
       device === null ? addresses.length > 0 : name === device;
     return links.find(isUnderlay) ?? null;

@@ -24,7 +24,10 @@ import {
 
 /** Route checks are disabled on hosts with more routes than this, such as Internet routers. */
 const MAX_ROUTES = 20_000;
-/** Maximum number of distinct peer ports. Each one needs a routing rule. */
+/**
+ * Maximum number of distinct destination ports for peer connections. Each port needs a routing
+ * rule.
+ */
 const MAX_PEER_PORTS = 16;
 
 export interface HostRoutesDeps extends Pick<HostDeps, 'ip' | 'netns' | 'twins' | 'env'> {
@@ -124,31 +127,36 @@ export class HostRoutes {
   }
 
   /**
-   * Keeps this host reachable by external clients whose addresses are within the overlay range.
-   * This only applies if all overlay addresses are automatic, because an explicitly exposed host
-   * may route traffic for workloads, which look the same as those clients.
+   * Keeps this host reachable by external clients whose addresses are within the overlay range. The
+   * rules are only installed if the router chose all of the host's overlay addresses. After an
+   * explicit `weave expose`, the host may route traffic for workloads, and that traffic is
+   * indistinguishable from such clients.
    */
   syncReplyRoutes(routesChanged = false): void {
     const { ip, netns, exposures } = this.#deps;
     const { health } = this.#deps.env;
     const all = exposures();
     const isWanted = !this.#hasTooManyRoutes && all.every(({ automatic }) => automatic);
-    // Only IPv4 needs this, because external clients never have addresses in the overlay's IPv6
-    // prefix.
-    const own = isWanted ? all.find(({ cidr }) => !isIpv6(parseCidr(cidr).address)) : undefined;
+    // Reply routes are only needed for IPv4, because external clients never have addresses in the
+    // overlay's IPv6 prefix.
+    const local = isWanted ? all.find(({ cidr }) => !isIpv6(parseCidr(cidr).address)) : undefined;
     let warning: string | null = null;
     try {
-      ip.syncReplyRoutes(netns.host, own === undefined ? null : parseCidr(own.cidr), routesChanged);
+      ip.syncReplyRoutes(
+        netns.host,
+        local === undefined ? null : parseCidr(local.cidr),
+        routesChanged,
+      );
     } catch (error) {
       warning = `failed to install routing rules (${errorText(error)}); external clients with addresses in the overlay range may be unable to reach this host until you run 'weave hide'`;
     }
     // Without an overlay address no rules are needed, so a failure is harmless.
-    health.set('reply routes', own === undefined ? null : warning);
+    health.set('reply routes', local === undefined ? null : warning);
   }
 
   /**
-   * Returns the exposed network that contains the address, or null if the address is not routed to
-   * the bridge.
+   * Returns the overlay subnet that contains the address, or null if this host does not route the
+   * address to the bridge.
    */
   overlayNetworkOf(address: Ip): Cidr | null {
     const { ip, netns } = this.#deps;
@@ -162,13 +170,13 @@ export class HostRoutes {
   /** Describes the host that uses the address on the underlay, or returns null if none is known. */
   describeUnderlayOwner(address: Ip): string | null {
     const { ip, netns, neighbours } = this.#deps;
-    const own = ip
+    const local = ip
       .links(netns.host)
       .find(
         (link) =>
           link.name !== this.#bridge && link.addresses.some((one) => one.address === address),
       );
-    if (own !== undefined) return `this host on "${own.name}"`;
+    if (local !== undefined) return `this host on "${local.name}"`;
     return neighbours().includes(address) ? 'another host in the mesh' : null;
   }
 
@@ -176,14 +184,14 @@ export class HostRoutes {
   addressCheck(): AddressCheck {
     const { ip, netns, neighbours } = this.#deps;
     const others = ip.links(netns.host).filter(({ name }) => name !== this.#bridge);
-    const own = others.flatMap(({ addresses }) => addresses);
+    const local = others.flatMap(({ addresses }) => addresses);
     const foreign = this.#foreign();
-    return (cidr) => findSubnetConflict(cidr, foreign, own, neighbours());
+    return (cidr) => findSubnetConflict(cidr, foreign, local, neighbours());
   }
 
   /**
-   * Returns the reason why an automatic address would shadow part of a wider route, or null if it
-   * would not.
+   * Returns an error message if assigning the address would shadow part of a wider host route, or
+   * null otherwise.
    */
   widerRouteConflict(cidr: Cidr): string | null {
     return findWiderRouteConflict(cidr, this.#foreign());

@@ -7,8 +7,8 @@ import { formatDestination, isDefaultRoute, type RouteState } from '../linux/lin
 const MAX_SHOWN = 5;
 
 /**
- * Matches the interfaces of Flannel, Calico, Cilium, kube-router, Antrea and OVN, which remain
- * after their pods are deleted.
+ * Matches the interface names of Flannel, Calico, Cilium, kube-router, Antrea and OVN. These
+ * interfaces remain on the host after the CNI plugin is removed.
  */
 const OTHER_CNI_INTERFACES =
   /^(cni0|flannel|cali|vxlan\.calico|tunl0|cilium|kube-bridge|antrea|ovn)/;
@@ -17,8 +17,11 @@ const isSame = (a: Cidr, b: Cidr): boolean =>
   a.address === b.address && a.prefixLength === b.prefixLength;
 
 /** Describes the routes that overlap the network, for example `10.40.0.0/16 over "eth1"`. */
-export function describeOverlappingRoutes(network: Cidr, foreign: readonly RouteState[]): string[] {
-  return foreign
+export function describeOverlappingRoutes(
+  network: Cidr,
+  otherRoutes: readonly RouteState[],
+): string[] {
+  return otherRoutes
     .filter((route) => !isDefaultRoute(route))
     .filter(
       ({ destination }) =>
@@ -38,8 +41,8 @@ export function describeOverlappingRoutes(network: Cidr, foreign: readonly Route
 }
 
 /** Returns a message for each route that sends the address to another interface. */
-export function describeAddressConflicts(cidr: Cidr, foreign: readonly RouteState[]): string[] {
-  return foreign
+export function describeAddressConflicts(cidr: Cidr, otherRoutes: readonly RouteState[]): string[] {
+  return otherRoutes
     .filter((route) => !isDefaultRoute(route) && cidrContains(route.destination, cidr.address))
     .map(({ destination, device }) => {
       const how = device === '' ? 'treats as unreachable' : `reaches over "${device}"`;
@@ -48,18 +51,19 @@ export function describeAddressConflicts(cidr: Cidr, foreign: readonly RouteStat
 }
 
 /**
- * Returns the reason why the address cannot be added to the bridge, or null if it can. The host
- * would route the address's whole subnet to the bridge. That subnet must not belong to another
- * interface or contain the default gateway or a peer, or the host would lose its connections.
- * @param foreign The routes through interfaces other than the bridge.
- * @param own This host's addresses on those interfaces.
- * @param routers The underlay addresses of the connected peers.
+ * Returns the reason why the address cannot be added to the bridge, or null if there is no
+ * conflict. Adding an address routes its whole subnet to the bridge. The host would lose its
+ * connections if that subnet belongs to another interface, or contains the default gateway or a
+ * peer.
+ * @param otherRoutes The routes through interfaces other than the bridge.
+ * @param localAddresses This host's addresses on those interfaces.
+ * @param peerAddresses The underlay addresses of the connected peers.
  */
 export function findSubnetConflict(
   cidr: Cidr,
-  foreign: readonly RouteState[],
-  own: readonly Cidr[] = [],
-  routers: readonly Ip[] = [],
+  otherRoutes: readonly RouteState[],
+  localAddresses: readonly Cidr[] = [],
+  peerAddresses: readonly Ip[] = [],
 ): string | null {
   const network = networkOf(cidr);
   const shown = formatCidr(network);
@@ -67,15 +71,15 @@ export function findSubnetConflict(
     const text = `${formatCidr(cidr)}: ${why}, so this address would break existing connections`;
     return `${text}. Choose an address in a different subnet`;
   };
-  const same = foreign.find(({ destination }) => isSame(destination, network));
+  const same = otherRoutes.find(({ destination }) => isSame(destination, network));
   if (same !== undefined) return refuse(`this host reaches ${shown} over "${same.device}"`);
-  for (const { gateway, device } of foreign.filter(isDefaultRoute)) {
+  for (const { gateway, device } of otherRoutes.filter(isDefaultRoute)) {
     if (gateway === null || !cidrContains(network, gateway)) continue;
-    // A more specific route to the gateway takes precedence. A /32 route, as used in some clouds,
-    // only protects the gateway, so it is not enough if the host's own underlay address is in the
-    // subnet.
-    const hasNeighbours = own.some(({ address }) => cidrContains(network, address));
-    const isSafe = foreign.some(
+    // The gateway stays reachable if it has a more specific route. A /32 route, as used in some
+    // clouds, protects only the gateway itself. It is not enough if this host's underlay address is
+    // also in the subnet.
+    const hasNeighbours = localAddresses.some(({ address }) => cidrContains(network, address));
+    const isSafe = otherRoutes.some(
       ({ destination, gateway: next }) =>
         next === null &&
         destination.prefixLength > network.prefixLength &&
@@ -85,10 +89,10 @@ export function findSubnetConflict(
     if (isSafe) continue;
     return refuse(`the default gateway ${gateway} on "${device}" is in ${shown}`);
   }
-  const lost = routers.find(
+  const lost = peerAddresses.find(
     (address) =>
       cidrContains(network, address) &&
-      !foreign.some(
+      !otherRoutes.some(
         ({ destination }) =>
           destination.prefixLength > network.prefixLength && cidrContains(destination, address),
       ),
@@ -97,13 +101,16 @@ export function findSubnetConflict(
 }
 
 /**
- * Returns the reason why an automatic address would shadow part of a wider route, such as a VPN's
- * 10.0.0.0/8, or null if it would not.
- * @param foreign The routes through interfaces other than the bridge.
+ * Returns an error message if assigning the address would shadow part of a wider route, such as a
+ * VPN's 10.0.0.0/8. Returns null otherwise.
+ * @param otherRoutes The routes through interfaces other than the bridge.
  */
-export function findWiderRouteConflict(cidr: Cidr, foreign: readonly RouteState[]): string | null {
+export function findWiderRouteConflict(
+  cidr: Cidr,
+  otherRoutes: readonly RouteState[],
+): string | null {
   const network = networkOf(cidr);
-  const wider = foreign.find(
+  const wider = otherRoutes.find(
     (route) =>
       !isDefaultRoute(route) &&
       route.device !== '' &&
@@ -116,17 +123,17 @@ export function findWiderRouteConflict(cidr: Cidr, foreign: readonly RouteState[
 }
 
 /**
- * Returns a warning for each route that diverts part of the overlay, such as one added later by a
- * VPN or a Wi-Fi network.
+ * Returns a warning for each route that sends part of the overlay range to another interface. VPNs
+ * and Wi-Fi networks can add such routes at any time.
  * @param exposed This host's overlay addresses.
  */
 export function divertingRouteWarnings(
   exposed: readonly Cidr[],
-  foreign: readonly RouteState[],
+  otherRoutes: readonly RouteState[],
 ): string[] {
   const networks = [...new Map(exposed.map((cidr) => [formatCidr(networkOf(cidr)), cidr]))];
   return networks.flatMap(([shown, cidr]) =>
-    foreign
+    otherRoutes
       .filter(
         ({ destination }) =>
           destination.prefixLength >= cidr.prefixLength &&
@@ -151,7 +158,8 @@ export function divertingRuleWarnings(
   deviceTo: (address: Ip) => string,
 ): string[] {
   return exposed.flatMap((cidr) => {
-    // In a smaller subnet, the test address could be one of the host's own.
+    // Skip subnets smaller than /29, where the address used for the route lookup could belong to
+    // this host.
     if (isIpv6(cidr.address) || cidr.prefixLength > 29) return [];
     const neighbour = formatIpv4(((toIpv4(cidr.address) ^ 2) >>> 0) as Ipv4);
     const device = deviceTo(neighbour);

@@ -9,14 +9,14 @@ import { type Flow, FlowTable } from './flow-table.js';
 
 const READ_INTERVAL_MS = 100;
 /**
- * The target number of samples per interval. The sampling rate is reduced above this number, and
- * doubled below a quarter of it.
+ * The target number of samples per read interval. The sampling rate is lowered if more samples
+ * arrive, and is doubled if fewer than a quarter of the target arrive.
  */
 const TARGET_SAMPLES = 50;
 const SHOWN_FLOWS = 20;
 /**
- * The number of intervals to wait before reopening a device. A deleted device is recreated within
- * seconds.
+ * The number of read intervals to wait before reopening a device. The router recreates a deleted
+ * device within seconds.
  */
 const REOPEN_AFTER = 20;
 
@@ -27,7 +27,7 @@ interface Source {
   oneOf: number;
   /** The number of intervals spent waiting to reopen the device. */
   idle: number;
-  /** The reason why the device cannot be sampled, or null. */
+  /** The reason why the device cannot be sampled, or null if sampling works. */
   fault: string | null;
 }
 
@@ -37,7 +37,10 @@ export class FlowSampler {
   /** The sampling state, or null while sampling is disabled. */
   #running: { readonly table: FlowTable; readonly timer: NodeJS.Timeout } | null = null;
 
-  /** Creates a sampler for devices that together see each frame exactly once. */
+  /**
+   * Creates a sampler. Each frame must pass through exactly one of the given devices, or it is
+   * counted twice.
+   */
   constructor(devices: readonly FrameSamplesOptions[], env: Env) {
     this.#env = env;
     this.#sources = devices.map((options) => ({
@@ -84,7 +87,8 @@ export class FlowSampler {
         else if (count < TARGET_SAMPLES / 4 && oneOf > 1) source.oneOf /= 2;
         if (source.oneOf !== oneOf) source.samples.setSamplingRate(source.oneOf);
       } catch {
-        // The device is down or was deleted, which is logged elsewhere.
+        // The device is down or was deleted. Other code logs this, so just close the socket and
+        // retry later.
         this.#close(source);
       }
     }

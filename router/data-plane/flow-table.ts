@@ -1,11 +1,11 @@
 /** Aggregates sampled frames into flows, and estimates the byte rate of each flow. */
 import { ipFromBytes } from '../../core/ip.js';
 
-/** The measurement period. The last complete period is reported while the next one is measured. */
+/** The length of a flow measurement period. Reports show the most recent complete period. */
 export const FLOW_PERIOD_MS = 5_000;
 /**
- * Maximum number of flows per period. Large flows are likely to be sampled before the table fills
- * up.
+ * Maximum number of flows tracked per period. The busiest flows are likely to be sampled before the
+ * table fills up.
  */
 const MAX_FLOWS = 4096;
 
@@ -19,7 +19,7 @@ const PROTOCOLS: ReadonlyMap<number, string> = new Map([
   [132, 'sctp'],
 ]);
 
-/** The traffic in one direction between two addresses, for one service. */
+/** The traffic from one IP address to another for a single protocol and port. */
 export interface Flow {
   readonly source: string;
   readonly destination: string;

@@ -1,7 +1,7 @@
 /**
  * The entry point of the data plane, which forwards frames between this host and its peers. It
- * starts the worker threads with their TAP device, and kernel forwarding for unencrypted
- * connections.
+ * starts the worker threads and opens the TAP device. It also sets up kernel forwarding for
+ * unencrypted connections.
  */
 
 import type { Feature } from '../../api/feature.js';
@@ -45,8 +45,8 @@ export interface DataPlaneContext {
   readonly env: Env;
   readonly store: StoredState<DataPlaneState>;
   /**
-   * Each component registers its cleanup here as it starts, so that it is also stopped after a
-   * failed start.
+   * The list of shutdown steps. Each component registers its step as it starts, so that it is
+   * cleaned up even if a later component fails to start.
    */
   readonly shutdown: Shutdown;
 }
@@ -55,8 +55,8 @@ export interface DataPlaneDeps {
   readonly name: PeerName;
   readonly host: HostNetwork;
   /**
-   * Creates the bridge. This runs while the threads start, and must finish before they open the TAP
-   * device.
+   * Creates the bridge. This callback runs while the data plane threads start, and the threads wait
+   * for it before they open the TAP device.
    */
   readonly prepareHost: () => Promise<void>;
   /** Called if the data plane fails, since the router cannot work without it. */
@@ -74,11 +74,14 @@ export interface DataPlane extends Feature {
    */
   readonly status: () => Promise<OverlayStatus | null>;
   /**
-   * Updates the health warnings from a result of `status`. `mesh` is used to look up peer
-   * nicknames.
+   * Updates the data plane's health warnings from the value returned by `status()`. `mesh` is used
+   * to look up peer nicknames.
    */
   updateWarnings(status: OverlayStatus | null, mesh: MeshStatus): void;
-  /** Combines a result of `status` with the kernel's counters. */
+  /**
+   * Returns the data plane's input to the report: the value returned by `status()`, combined with
+   * the kernel's counters.
+   */
   reportInput(status: OverlayStatus | null): DataPlaneReportInput;
   /** Returns whether a probe frame passes through the TAP device. */
   probeDevice(): Promise<boolean>;
@@ -128,8 +131,8 @@ export async function startDataPlane(
 }
 
 /**
- * Starts the forwarding threads. If another router owns the bridge, it fails before changing
- * anything.
+ * Starts the forwarding threads. If another router is using the bridge, this function throws
+ * without modifying the host.
  */
 async function startOverlay(
   context: DataPlaneContext,
@@ -221,8 +224,9 @@ async function startKernelForwarding(
 }
 
 /**
- * Creates the flow sampler. With kernel forwarding, both devices are sampled, but the TAP device
- * only in the direction towards the router, so that no frame is counted twice.
+ * Creates the flow sampler. With kernel forwarding, it samples both the VXLAN device and the TAP
+ * device. Only frames sent to the router are sampled on the TAP device, so that no frame is counted
+ * twice.
  */
 function createFlowSampler({ overlay }: KernelForwarding, env: Env): FlowSampler {
   const tap = { interfaceName: DEFAULT_TAP_NAME, sentOnly: overlay !== null };

@@ -44,8 +44,8 @@ export function openKernelForwarding(
   let reason = disabledReason(options);
   if (reason === null) {
     try {
-      // With a password, don't reuse the previous run's paths, because some of them may now need
-      // encryption.
+      // If a network password is set, don't reuse the kernel forwarding entries of the previous
+      // run. Some of those connections may now require encryption.
       const mayInherit = !options.hasPassword;
       const overlay = KernelOverlay.open({ ...options, mayInherit }, log);
       log.info('kernel forwarding enabled for unencrypted connections', { device: deviceName });
@@ -63,7 +63,7 @@ export function openKernelForwarding(
   try {
     removeKernelDevice(deviceName, tapName);
   } catch (error) {
-    // This is an error, because the old device would keep sending unencrypted frames.
+    // Log this as an error, because the leftover device could keep sending unencrypted frames.
     const fields = { device: deviceName, error: errorText(error) };
     log.error('failed to remove the kernel forwarding device of a previous run', fields);
   }

@@ -1,6 +1,6 @@
 /**
- * Remembers which kernel self-tests have passed, because they account for a tenth of the CPU time
- * of a start. The tests run again after a reboot, an upgrade or a failure.
+ * Caches the results of the kernel self-tests, which take a tenth of the CPU time at startup. The
+ * tests run again after a reboot, a router upgrade or a test failure.
  */
 
 import { release } from 'node:os';
@@ -24,7 +24,7 @@ export class KernelTests {
     return this.#store.state.passedSelfTests.includes(this.#record(test));
   }
 
-  /** Returns the strings to store for the tests that have passed, in this run or an earlier one. */
+  /** Returns the cache entries to store for the kernel self-tests that have passed. */
   records(isPassed: Readonly<Record<KernelTest, boolean>>): string[] {
     return KERNEL_TESTS.filter((test) => isPassed[test]).map((test) => this.#record(test));
   }

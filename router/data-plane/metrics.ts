@@ -11,7 +11,7 @@ import {
 export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
   counter(
     'weave_frames_total',
-    'Ethernet frames exchanged with a neighbour, including relayed ones.',
+    'Ethernet frames exchanged with a neighbour, including relayed frames.',
     perPeer(({ FramesSent, FramesReceived }) => [FramesSent, FramesReceived]),
   ),
   counter(
@@ -27,56 +27,56 @@ export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
   counter(
     'weave_frames_captured_total',
     'Frames received from the local bridge.',
-    ({ WeaveNet: own }) => own?.DataPlane?.FramesCaptured,
+    ({ WeaveNet: extras }) => extras?.DataPlane?.FramesCaptured,
   ),
   counter(
     'weave_frames_injected_total',
     'Frames delivered to the local bridge.',
-    ({ WeaveNet: own }) => own?.DataPlane?.FramesInjected,
+    ({ WeaveNet: extras }) => extras?.DataPlane?.FramesInjected,
   ),
   counter(
     'weave_datagrams_encrypted_total',
     'Total number of datagrams encrypted.',
-    ({ WeaveNet: own }) => own?.DataPlane?.DatagramsSealed,
+    ({ WeaveNet: extras }) => extras?.DataPlane?.DatagramsSealed,
   ),
   counter(
     'weave_datagrams_decrypted_total',
     'Total number of datagrams decrypted.',
-    ({ WeaveNet: own }) => own?.DataPlane?.DatagramsOpened,
+    ({ WeaveNet: extras }) => extras?.DataPlane?.DatagramsOpened,
   ),
   counter(
     'weave_rekeys_total',
     'Total number of data plane key rotations.',
-    ({ WeaveNet: own }) => own?.DataPlane?.Rekeys,
+    ({ WeaveNet: extras }) => extras?.DataPlane?.Rekeys,
   ),
   counter(
     'weave_mss_clamped_total',
     'TCP connections whose MSS was clamped to the path MTU.',
-    ({ WeaveNet: own }) => own?.DataPlane?.MssClamped,
+    ({ WeaveNet: extras }) => extras?.DataPlane?.MssClamped,
   ),
   counter(
     'weave_mac_moves_total',
-    'MAC addresses that moved to another peer.',
-    ({ WeaveNet: own }) => own?.DataPlane?.MacMoves,
+    'Number of times that a MAC address moved from one peer to another.',
+    ({ WeaveNet: extras }) => extras?.DataPlane?.MacMoves,
   ),
   counter(
     'weave_macs_not_learnt_total',
     'Frames whose source MAC address was not learnt because the peer exceeded its learning limit.',
-    ({ WeaveNet: own }) => own?.DataPlane?.MacsNotLearnt,
+    ({ WeaveNet: extras }) => extras?.DataPlane?.MacsNotLearnt,
   ),
   counter(
     'weave_arp_unicast_requests_total',
-    'ARP requests and neighbour solicitations sent only to the owner of the address instead of being flooded.',
-    ({ WeaveNet: own }) => own?.DataPlane?.UnicastArpRequests,
+    'ARP requests and IPv6 neighbour solicitations that were sent as unicast instead of being flooded.',
+    ({ WeaveNet: extras }) => extras?.DataPlane?.UnicastArpRequests,
   ),
-  counter('weave_drops_total', 'Frames and datagrams dropped, by reason.', ({ WeaveNet: own }) =>
-    samplesByLabel('reason', own?.DataPlane?.Drops),
+  counter('weave_drops_total', 'Frames and datagrams dropped, by reason.', ({ WeaveNet: extras }) =>
+    samplesByLabel('reason', extras?.DataPlane?.Drops),
   ),
   gauge(
     'weave_offload_enabled',
-    'Whether the offload is enabled (1) or disabled (0).',
-    ({ WeaveNet: own }) =>
-      (own?.DataPlane?.Offloads ?? []).map(({ Name: offload, Enabled }) => [
+    'Whether a data plane offload feature is enabled (1) or disabled (0), by feature.',
+    ({ WeaveNet: extras }) =>
+      (extras?.DataPlane?.Offloads ?? []).map(({ Name: offload, Enabled }) => [
         { offload },
         Enabled ? 1 : 0,
       ]),
@@ -84,20 +84,20 @@ export const dataPlaneMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_fastdp_enabled',
     'Whether kernel forwarding is enabled for unencrypted connections.',
-    ({ WeaveNet: own }) => own?.Fastdp?.Enabled === true,
+    ({ WeaveNet: extras }) => extras?.Fastdp?.Enabled === true,
   ),
   counter(
     'weave_fastdp_drops_total',
     'Received VXLAN frames that were dropped, by reason.',
-    ({ WeaveNet: own }) => samplesByLabel('reason', own?.Fastdp?.Refused),
+    ({ WeaveNet: extras }) => samplesByLabel('reason', extras?.Fastdp?.Refused),
   ),
 ];
 
 type Traffic = NonNullable<ReportExtras['DataPlane']>['Traffic'][number];
 
 function perPeer(read: (traffic: Traffic) => readonly [sent: number, received: number]) {
-  return ({ WeaveNet: own }: Report): MetricSample[] =>
-    (own?.DataPlane?.Traffic ?? []).flatMap((traffic) => {
+  return ({ WeaveNet: extras }: Report): MetricSample[] =>
+    (extras?.DataPlane?.Traffic ?? []).flatMap((traffic) => {
       const [sent, received] = read(traffic);
       const peer = traffic.Peer;
       return [

@@ -109,8 +109,8 @@ export function reportKernelForwarding(
 }
 
 /**
- * Returns the reason why a connection does not use kernel forwarding, or null if it does or has no
- * overlay yet.
+ * Returns the reason why a connection does not use kernel forwarding (fastdp). Returns null if the
+ * connection uses fastdp or has not chosen a transport yet.
  */
 export function fastdpUnavailableReason(
   { overlay, overlayFault }: ConnectionStatus,

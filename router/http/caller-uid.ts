@@ -10,6 +10,6 @@ export function lookUpClientUid(socket: Socket): number | null {
   const { remoteAddress, remotePort, localAddress, localPort } = socket;
   if (remoteAddress === undefined || remotePort === undefined) return null;
   if (localAddress === undefined || localPort === undefined) return null;
-  const caller = { address: remoteAddress, port: remotePort };
-  return ownerOfTcpSocket(caller, { address: localAddress, port: localPort });
+  const client = { address: remoteAddress, port: remotePort };
+  return ownerOfTcpSocket(client, { address: localAddress, port: localPort });
 }

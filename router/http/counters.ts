@@ -1,6 +1,9 @@
 /** Counts rejected API requests by reason. */
 
-/** These strings are metric labels, so they must not change. */
+/**
+ * The reasons for rejecting an API request. The strings are used as metric labels, so they must not
+ * change.
+ */
 export type RejectionReason =
   | 'foreign-origin'
   | 'foreign-host'

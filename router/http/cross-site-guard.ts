@@ -1,13 +1,16 @@
 /**
- * Protects the API against CSRF and DNS rebinding. A local browser can reach loopback, but a
- * request from another site has an `Origin` header or is marked as cross-site, and after DNS
- * rebinding the `Host` header is a domain name. Non-browser clients send none of these.
+ * Protects the API against CSRF and DNS rebinding from a browser on this host. A cross-site request
+ * is recognised by its `Origin` or `Sec-Fetch-Site` header. DNS rebinding is recognised by a domain
+ * name in the `Host` header. Clients such as curl and the CLI are not affected.
  */
 export interface GuardedHeaders {
   readonly host?: string | undefined;
   readonly origin?: string | undefined;
   readonly fetchSite?: string | undefined;
-  /** Whether the request is a top-level navigation, whose response the linking page cannot read. */
+  /**
+   * Whether the request is a top-level navigation, such as a clicked link. The referring page
+   * cannot read the response to such a request.
+   */
   readonly isNavigation?: boolean;
 }
 

@@ -19,9 +19,11 @@ export interface ApiContext {
 
 export interface Api {
   readonly counters: ApiCounters;
-  /** Returns the reason why clients cannot reach a listener, or null if they can. */
+  /**
+   * Returns an error message if clients cannot reach one of the API listeners, or null otherwise.
+   */
   fault(): string | null;
-  /** Opens the listeners and registers their shutdown step. */
+  /** Opens the API listeners and arranges for them to be closed on shutdown. */
   start(routes: readonly Route[]): Promise<void>;
 }
 
@@ -34,8 +36,8 @@ export function createApi({ config, env, shutdown }: ApiContext): Api {
     fault: () => server?.fault ?? null,
     start: async (routes) => {
       const { ApiServer } = await import('./server.js');
-      const checkedCaller = config.httpChanges === 'root' ? lookUpClientUid : null;
-      server = new ApiServer(config, { routes, counters, lookUpClientUid: checkedCaller, log });
+      const clientUidLookup = config.httpChanges === 'root' ? lookUpClientUid : null;
+      server = new ApiServer(config, { routes, counters, lookUpClientUid: clientUidLookup, log });
       await server.start((option, open) => openOptionalListener(option, open, env));
       shutdown.add('control API', () => server?.close());
       log.info('control API is listening', { addresses: server.addresses.join(' ') });

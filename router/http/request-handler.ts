@@ -1,6 +1,7 @@
 /**
- * Creates the request handlers of the HTTP API. They reject requests from web pages, and modifying
- * requests that non-root users send over TCP. Every rejected request is counted.
+ * Creates the request handlers of the HTTP API. The handlers reject cross-site requests from web
+ * pages. They also reject write requests that non-root users send over TCP. Every rejected request
+ * is counted.
  * Source: docs/reference/http-api.md 1, 9.
  */
 
@@ -27,15 +28,15 @@ import { checkCrossSiteRequest } from './cross-site-guard.js';
 import { PendingRequests } from './pending-requests.js';
 import { isRequestAllowed, ROOT_REQUIRED_MESSAGE } from './root-only.js';
 
-const OWN_USER = process.getuid?.() ?? 0;
+const ROUTER_UID = process.getuid?.() ?? 0;
 
 export interface ApiServerDeps {
   /** The routes of all features, for all listeners. */
   readonly routes: readonly Route[];
   readonly counters: ApiCounters;
   /**
-   * Returns the UID of a TCP client, or null if the client is unknown or remote. If this field is
-   * null, any client that can connect may make changes.
+   * A function that returns the UID of a TCP client, or null if the client is unknown or remote. If
+   * no function is given, any client may make changes.
    */
   readonly lookUpClientUid: ((socket: HttpMessage['socket']) => number | null) | null;
   readonly log: Logger;
@@ -71,7 +72,7 @@ export function createApiHandler(
     routes: routes.map((route) => withChecks(route, pending)),
     maxBodyBytes: MAX_BODY_BYTES,
     parseBody,
-    admit: admission(checks, counters),
+    admit: createRequestFilter(checks, counters),
     onUnknown: (path, isKnown, reply) => {
       if (isKnown) {
         counters.reject('method-not-allowed');
@@ -113,7 +114,7 @@ function parseBody(text: string, type: string): unknown {
   }
 }
 
-function admission(
+function createRequestFilter(
   { host: checkHost = false, lookUpClientUid = null, socketPath = null }: RequestChecks,
   counters: ApiCounters,
 ): (message: HttpMessage, reply: HttpResponse) => boolean {
@@ -135,7 +136,7 @@ function admission(
       return false;
     }
     if (lookUpClientUid === null) return true;
-    if (isRequestAllowed(method, () => lookUpClientUid(message.socket), OWN_USER)) return true;
+    if (isRequestAllowed(method, () => lookUpClientUid(message.socket), ROUTER_UID)) return true;
     counters.reject('not-root');
     sendText(reply, 403, `${ROOT_REQUIRED_MESSAGE}\n`);
     return false;
@@ -159,7 +160,7 @@ function sendError(
 ): void {
   const status = error instanceof RequestError ? statusOf(error) : 500;
   if (status < 500) counters.reject(status === 413 ? 'too-large' : 'bad-request');
-  // Overload is not logged, so that a client cannot flood the log.
+  // Don't log requests rejected due to overload, because a client could use them to flood the log.
   else if (error instanceof RequestError && status === 503) counters.reject('busy');
   else {
     counters.reject('failed');

@@ -50,11 +50,11 @@ export class ApiServer {
 
   /**
    * Opens all listeners.
-   * @param offer Opens one listener, immediately or on a later retry. If it throws, all listeners
-   *   are closed.
+   * @param openListener Opens one listener, either immediately or on a later retry. If it throws,
+   *   all listeners are closed.
    * @throws {WeaveError} `listen-failed`
    */
-  async start(offer: ListenerOpener = (_option, open) => open()): Promise<void> {
+  async start(openListener: ListenerOpener = (_option, open) => open()): Promise<void> {
     const { http, socketPath, status, metrics, policyMetrics = null } = this.#options;
     const socket = socketPath === null ? null : ({ kind: 'unix', path: socketPath } as const);
     // Unix sockets are protected by their file mode, so only TCP clients need a UID check.
@@ -68,7 +68,7 @@ export class ApiServer {
     ] as const;
     try {
       for (const [option, address, kind, checks] of listeners) {
-        if (address !== null) await offer(option, () => this.#listen(address, kind, checks));
+        if (address !== null) await openListener(option, () => this.#listen(address, kind, checks));
       }
     } catch (error) {
       await this.close();

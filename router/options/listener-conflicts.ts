@@ -46,8 +46,8 @@ export function findListenerConflicts(values: RouterOptionValues): ConfigError[]
 }
 
 /**
- * Returns the number of lanes whose ports are available. Lanes are optional, so the count stops at
- * the DNS port or at the end of the port range.
+ * Returns how many additional data plane threads (lanes) can be given a UDP port. Counting stops at
+ * the first port that is used by the DNS server or is above 65535.
  */
 export function countAvailableLanePorts(values: RouterOptionValues): number {
   const taken = values['no-dns'] ? null : values['dns-listen-address'].port;

@@ -6,7 +6,7 @@ import { closeSync, fstatSync, lstatSync, openSync, readFileSync } from 'node:fs
 import { errorCode } from '../../core/errors.js';
 import type { FileReadResult } from './password.js';
 
-/** Larger files are rejected. */
+/** The maximum size of a configuration or password file. */
 const MAX_FILE_BYTES = 1024 * 1024;
 
 /**
@@ -27,8 +27,8 @@ export function readLocalFile(path: string): FileReadResult {
     return { ok: true, text: readFileSync(fd, 'utf8'), mode: stat.mode & 0o777 };
   } catch (error) {
     const code = errorCode(error);
-    // A dangling symlink is an error, not a missing file. It may point to a secret that isn't
-    // mounted yet.
+    // Treat a dangling symlink as an error rather than as a missing file. The symlink may point to
+    // a secret that isn't mounted yet.
     if (code === 'ENOENT' && lstatSync(path, { throwIfNoEntry: false }) !== undefined) {
       return {
         ok: false,

@@ -38,20 +38,20 @@ export function settingsFromArguments(argv: readonly string[]): Settings {
   let unknownFlag: string | null = null;
   let onlyPeers = false;
   for (let i = 0; i < argv.length; i++) {
-    const word = argv[i] as string;
-    if (word === '--' && !onlyPeers) {
+    const argument = argv[i] as string;
+    if (argument === '--' && !onlyPeers) {
       onlyPeers = true;
       continue;
     }
-    const match = onlyPeers ? null : /^(--?)([^-=][^=]*)(=[\s\S]*)?$/.exec(word);
+    const match = onlyPeers ? null : /^(--?)([^-=][^=]*)(=[\s\S]*)?$/.exec(argument);
     if (match === null) {
-      peers.push(word);
+      peers.push(argument);
       continue;
     }
-    const option = word === '-h' ? 'help' : (match[2] as string);
+    const option = argument === '-h' ? 'help' : (match[2] as string);
     const field = `${match[1]}${match[2]}`;
     const switched = isSwitch(option);
-    const dashes = option === 'H' || word === '-h' ? '-' : '--';
+    const dashes = option === 'H' || argument === '-h' ? '-' : '--';
     if (switched === undefined || match[1] !== dashes) {
       unknownFlag ??= field;
       errors.push(new ConfigError(field, `unknown option; ${optionHint(option, '--')}`));
@@ -115,7 +115,8 @@ export function settingsFromFile(text: string, path: string): Settings {
   try {
     root = yaml.parse(text, { maxAliasCount: 0 });
   } catch (error) {
-    // Keep only the first line of the error, which has the position. The rest quotes the file.
+    // Keep only the first line of the parser error, which gives the position. The remaining lines
+    // quote the file's contents.
     const message =
       error instanceof yaml.YAMLParseError
         ? error.message.split('\n')[0]?.replace(/:$/, '')

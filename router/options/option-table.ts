@@ -117,7 +117,7 @@ const hosts = {
     localAddresses,
     'local addresses for peer connections, at most one IPv4 and one IPv6 (default: all)',
   ),
-  // 65535 is excluded because the Weave Net 2 data path also uses the next port.
+  // The maximum is 65534, because the Weave Net 2 data path also uses the port after this one.
   port: valueOption(
     integerInRange(1, 65534),
     'port for peer connections (TCP for control, UDP for data)',
@@ -288,7 +288,8 @@ export type RouterOptionValues = ParsedOptions<typeof optionSpecs>;
 export interface UnsupportedOption {
   readonly switch: boolean;
   /**
-   * Whether to refuse to start, because ignoring the option would not do what the user asked for.
+   * Whether the router refuses to start if the option is given. This is set for options that cannot
+   * safely be ignored.
    */
   readonly refuse: boolean;
   readonly message: string;

@@ -5,8 +5,8 @@
  */
 
 /**
- * The minimum entropy. Below it, offline guessing is affordable: a rented cluster can make 2^64
- * guesses in weeks.
+ * The minimum entropy of a strong password, in bits. Weaker passwords can be guessed offline: a
+ * rented cluster can make 2^64 guesses in weeks.
  */
 const STRONG_BITS = 64;
 /** Runs of at least this many letters or digits are treated as a word or a date. */
@@ -17,7 +17,10 @@ const DIGIT_BITS = 3.3;
 const SYMBOL_BITS = 5;
 /** The entropy of a word separator, such as a space or a hyphen. */
 const SEPARATOR_BITS = 1;
-/** Caps the estimate for passwords that repeat a few characters. */
+/**
+ * The maximum entropy credited per distinct character. It limits the estimate for passwords that
+ * repeat a few characters.
+ */
 const BITS_PER_DISTINCT_CHARACTER = 6;
 
 export function isWeakPassword(password: string): boolean {

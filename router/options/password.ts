@@ -17,7 +17,8 @@ import { ConfigError } from '../../core/errors.js';
 export const PASSWORD_VARIABLE = 'WEAVE_PASSWORD';
 export const SYSTEMD_CREDENTIAL_NAME = 'weave-password';
 /**
- * A longer file is probably not a password. The password must also fit into a 64 KiB join message.
+ * The maximum password length. A longer file is probably not a password, and the password must fit
+ * into a 64 KiB join message.
  */
 const MAX_PASSWORD_BYTES = 10 * 1024;
 
@@ -32,7 +33,10 @@ export type FileReader = (path: string) => FileReadResult;
  */
 export interface PasswordSource {
   readonly field: string;
-  /** `credential` is a copy of the password file that systemd makes when the service starts. */
+  /**
+   * The kind of source. `credential` means a systemd credential, which is a copy of the password
+   * file made when the service starts.
+   */
   readonly kind: 'text' | 'file' | 'credential';
   readonly value: string;
 }
@@ -40,8 +44,8 @@ export interface PasswordSource {
 export interface LoadedPassword {
   readonly password: Uint8Array | null;
   /**
-   * The password file, or null if there is none. If the file is empty, the first start generates a
-   * password.
+   * The path of the password file, or null if there is none. If the file is empty, the router
+   * generates a password on its first start.
    */
   readonly file: string | null;
   readonly warnings: readonly string[];
@@ -107,8 +111,8 @@ export function readPassword(source: PasswordSource | null, readFile: FileReader
 }
 
 /**
- * Rejects invalid UTF-8. Decoding replaces all invalid bytes with U+FFFD, so different passwords
- * would become equal.
+ * Throws if the password is not valid UTF-8. Decoding replaces every invalid byte with U+FFFD, so
+ * different passwords could otherwise compare equal.
  */
 function checkEncoding(text: string, { field }: PasswordSource): void {
   if (!text.includes('\ufffd')) return;
@@ -119,8 +123,9 @@ function checkEncoding(text: string, { field }: PasswordSource): void {
  * Returns the arguments with secrets replaced by `<redacted>`, for process.argv and diagnostics.
  */
 export function redactArguments(argv: readonly string[]): string[] {
-  return argv.map((word, i) => {
-    if (/^--?(password|token)=/.test(word)) return `${word.slice(0, word.indexOf('='))}=<redacted>`;
-    return i > 0 && /^--?(password|token)$/.test(argv[i - 1] as string) ? '<redacted>' : word;
+  return argv.map((argument, i) => {
+    if (/^--?(password|token)=/.test(argument))
+      return `${argument.slice(0, argument.indexOf('='))}=<redacted>`;
+    return i > 0 && /^--?(password|token)$/.test(argv[i - 1] as string) ? '<redacted>' : argument;
   });
 }

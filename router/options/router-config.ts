@@ -76,7 +76,7 @@ function buildConfig(
     /** The peer name, or null to choose one automatically. See peers/choose-peer-name.ts. */
     name: values.name,
     nickname: values.nickname === '' ? hostName : values.nickname,
-    /** Whether the nickname tracks the hostname when the hostname changes. */
+    /** Whether the nickname is updated when the hostname changes. */
     followsHostName: values.nickname === '',
     trustedSubnets: Object.freeze(values['trusted-subnets']),
     /** The ciphers allowed for data traffic, in order of preference. The list is never empty. */
@@ -94,17 +94,22 @@ function buildConfig(
     ...buildNetworkPolicyConfig(values),
     discovery: !values['no-discovery'],
     /**
-     * Whether to request a NAT-PMP port mapping, which lets any outside host attempt a handshake.
+     * Whether to request a NAT-PMP port mapping. A mapping exposes the mesh port to hosts outside
+     * the NAT.
      */
     mapsPorts: !values['no-port-mapping'] && !values['no-discovery'],
     /** Whether to announce this router and discover others on the local network. */
     lanDiscovery: values.discovery === 'multicast',
     resume: values.resume,
-    /** Whether to take over from the router that is running on this host. */
+    /**
+     * Whether to replace the router process that is already running on this host (`--take-over`).
+     */
     takeOver: values['take-over'],
     /** Maximum number of peer connections, or 0 for no limit. */
     connLimit: values['conn-limit'],
-    /** Maximum number of hosts for which a full mesh is maintained. */
+    /**
+     * The largest network, in hosts, in which every host connects to every other host (`--eager`).
+     */
     eager: values.eager,
     /** The configured peers, each as `host[:port]`. */
     peers: Object.freeze([...peers]),
@@ -150,11 +155,11 @@ export interface LoadedConfig {
   readonly warnings: readonly string[];
   /** Warnings about settings in the configuration file that another source overrides. */
   readonly overrideWarnings: readonly string[];
-  /** The given options as `name=value` with secrets redacted, for the log. */
+  /** The user's options formatted as `name=value` pairs for logging, with secrets redacted. */
   readonly given: string;
   /**
-   * The given options as command-line arguments for another process, without the password and the
-   * peers.
+   * The user's options as command-line arguments for starting another router process. The password
+   * and the peers are omitted.
    */
   readonly args: readonly string[];
   /** The values of all options except the password, for detecting changes on reload. */
@@ -207,8 +212,8 @@ export function parseStartRequest(input: ConfigInput): StartRequest {
     return exit(BAD_INPUT_EXIT_CODE, '', lines);
   }
   if (asked('check-config')) {
-    // With --save-config, the options will replace the file's settings, so don't warn about
-    // overrides.
+    // With --save-config, the command-line options are written to the configuration file, so don't
+    // warn that they override it.
     const overrideWarnings = asked('save-config') ? [] : loaded.overrideWarnings;
     const warnings = [...overrideWarnings, ...loaded.warnings];
     return exit(0, 'ok\n', warnings.map((warning) => `warning: ${warning}\n`).join(''));
@@ -258,10 +263,10 @@ function loadConfig(
   }
   let password: Uint8Array | null = null;
   let passwordFile: string | null = null;
-  let isOpenByAccident = false;
+  let isPasswordUnset = false;
   try {
     const source = passwordSource(file.settings, env, argv.settings, input);
-    isOpenByAccident = source === null;
+    isPasswordUnset = source === null;
     const found = readPassword(source, input.readFile);
     password = found.password;
     passwordFile = found.file;
@@ -272,8 +277,8 @@ function loadConfig(
   }
   if (values === null || errors.length > 0) return { loaded: null, errors };
   checkOptionConflicts(values, argv.peers, errors);
-  const isOpen = password === null && passwordFile === null;
-  if (isOpen && values['min-protocol-version'] === 3) {
+  const isUnencrypted = password === null && passwordFile === null;
+  if (isUnencrypted && values['min-protocol-version'] === 3) {
     errors.push(
       new ConfigFault('--min-protocol-version', 'protocol version 3 requires a password'),
     );
@@ -283,13 +288,13 @@ function loadConfig(
   if (errors.length > 0) return { loaded: null, errors };
   const config = buildConfig(values, peers, { ipam, kubernetes }, input.hostName);
   warnings.push(...exposureWarnings(config), ...ipamWarnings(ipam, config.name));
-  if (isOpenByAccident) warnings.push(NO_PASSWORD);
+  if (isPasswordUnset) warnings.push(NO_PASSWORD);
   else if (password !== null && isWeakPassword(fromUtf8(password))) warnings.push(WEAK_PASSWORD);
-  if (isOpen && config.trustedSubnets.length > 0) {
+  if (isUnencrypted && config.trustedSubnets.length > 0) {
     warnings.push('--trusted-subnets has no effect without a password');
   }
   const given = describeGiven(settings, peers);
-  const words = toArguments(settings);
+  const parts = toArguments(settings);
   const options = Object.freeze({ ...values, password: '' });
   const loaded = Object.freeze({
     config,
@@ -298,17 +303,17 @@ function loadConfig(
     warnings,
     overrideWarnings,
     given,
-    args: words,
+    args: parts,
     options,
   });
   return { loaded, errors };
 }
 
-function peerError(peer: string, fault: string, argv: Settings, file: Settings): ConfigError {
+function peerError(peer: string, problem: string, argv: Settings, file: Settings): ConfigError {
   const isGiven = argv.peers.includes(peer);
   const field = isGiven ? 'peers' : (file.peersField ?? 'peers');
   const hint = isGiven && /[,;]/.test(peer) ? '; separate peers with spaces' : '';
-  return new ConfigFault(field, `${fault}${hint}`);
+  return new ConfigFault(field, `${problem}${hint}`);
 }
 
 /** Reads the configuration file. A missing file is an error only if the user specified its path. */
@@ -364,8 +369,8 @@ function parseValues(
 }
 
 /**
- * Returns a warning for each unsupported option that can be ignored, and adds the others to
- * `errors`.
+ * Checks for unsupported Weave Net 2 options. Returns a warning for each option that can be
+ * ignored, and appends an error to `errors` for each option that cannot.
  */
 function checkAbsentOptions(settings: readonly Setting[], errors: ConfigError[]): string[] {
   const warnings = new Map<string, string>();
@@ -420,10 +425,10 @@ function passwordSource(
   argv: readonly Setting[],
   input: ConfigInput,
 ): PasswordSource | null {
-  for (const place of [argv, env, file]) {
-    const text = place.findLast((setting) => setting.option === 'password');
+  for (const sourceSettings of [argv, env, file]) {
+    const text = sourceSettings.findLast((setting) => setting.option === 'password');
     if (text !== undefined) return { field: text.field, kind: 'text', value: text.value };
-    const path = place.findLast((setting) => setting.option === 'password-file');
+    const path = sourceSettings.findLast((setting) => setting.option === 'password-file');
     if (path === undefined) continue;
     // An empty path explicitly disables encryption.
     return { field: path.field, kind: path.value === '' ? 'text' : 'file', value: path.value };
@@ -461,10 +466,10 @@ const SECRET_OPTIONS = new Set(['password', 'token']);
 
 function describeGiven(settings: readonly Setting[], peers: readonly string[]): string {
   const last = new Map(settings.map((setting) => [setting.option, setting.value]));
-  const words = [...last].map(([option, value]) =>
+  const parts = [...last].map(([option, value]) =>
     SECRET_OPTIONS.has(option) ? `${option}=<redacted>` : `${option}=${value}`,
   );
-  return [...words, ...peers].join(' ');
+  return [...parts, ...peers].join(' ');
 }
 
 const toArguments = (settings: readonly Setting[]): string[] =>

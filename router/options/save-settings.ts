@@ -5,8 +5,11 @@
 import { createRequire } from 'node:module';
 import type { Setting } from '../../core/option-spec.js';
 
-/** The YAML comment that marks the lines which `weave reset` removes. */
-const MARK = ' set by weave launch';
+/**
+ * The YAML comment appended to each setting that `weave launch` saves. `weave reset` removes the
+ * lines that have this comment.
+ */
+const LAUNCH_COMMENT = ' set by weave launch';
 
 /** Options that apply to a single invocation and are never saved. */
 const TRANSIENT_OPTIONS: ReadonlySet<string> = new Set([
@@ -40,13 +43,13 @@ export function mergeSettingsIntoYaml(
     if (JSON.stringify(before) === JSON.stringify(value)) return;
     isSame = false;
     const node = document.createNode(value, { flow: true });
-    node.comment = MARK;
+    node.comment = LAUNCH_COMMENT;
     document.set(name, node);
   };
   for (const { option, value } of settings) {
     if (TRANSIENT_OPTIONS.has(option)) continue;
-    // Only an empty password can get here. It is saved as an empty path, which disables
-    // encryption.
+    // A non-empty password was rejected earlier, so this password is empty. Save it as an empty
+    // `password-file`, which disables encryption.
     if (option === 'password') set('password-file', '');
     else set(option, plain(value));
   }

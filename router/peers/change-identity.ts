@@ -17,8 +17,8 @@ export interface ReplaceIdentityOptions {
   /** The peer name to give up, or null if none was chosen yet. */
   readonly former: PeerName | null;
   /**
-   * Whether the name came from `--name`. If so, the next start with that name fails with
-   * instructions.
+   * Whether the peer name was set with `--name`. If so, the next start with that name fails with an
+   * error that explains how to fix the conflict.
    */
   readonly isOption: boolean;
   readonly holder: PeerNameOwner;
@@ -40,7 +40,8 @@ export async function replacePeerIdentity(
   const former = name === null ? '' : formatPeerName(name);
   const peerName = formatPeerName(localPeerName(random.bytes(6)));
   const described = describeNameOwner(holder);
-  // Store the new name last. If this is interrupted, the next start detects the conflict again.
+  // Store the new name last. If the process is interrupted before then, the next start detects the
+  // name conflict again.
   forgetPeer(dbPrefix);
   store.update({
     peerName,

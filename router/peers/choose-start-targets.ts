@@ -8,7 +8,10 @@ export interface StartTargetsInput {
   readonly given: readonly string[];
   /** Whether `--resume` is set. */
   readonly resume: boolean;
-  /** The previous run's configured peers, and its targets when it stopped. */
+  /**
+   * The peers that were configured for the previous run, and the connection targets at the time
+   * that run stopped.
+   */
   readonly stored: {
     readonly given: readonly string[];
     readonly targets: readonly string[];
@@ -16,16 +19,18 @@ export interface StartTargetsInput {
 }
 
 /**
- * Returns the peers to dial. If the configured peers are unchanged, the effects of `weave connect`
- * and `weave forget` are preserved. Weave Net 2 discarded them after `weave stop`.
+ * Returns the peers to dial at startup. If the configured peers are unchanged, earlier `weave
+ * connect` and `weave forget` commands stay in effect. Weave Net 2 discarded these changes after
+ * `weave stop`.
  */
 export function chooseStartTargets(input: StartTargetsInput): readonly string[] {
   return continuesLastRun(input) ? input.stored.targets : input.given;
 }
 
 /**
- * Returns whether this run continues the previous one. If not, the router may have been moved to
- * another mesh and must not dial its old neighbours.
+ * Returns whether the router should reuse the previous run's connection targets. If the configured
+ * peers have changed, the host may have been moved to another mesh and must not dial its old
+ * neighbours.
  */
 export function continuesLastRun({ given, resume, stored }: StartTargetsInput): boolean {
   const same =

@@ -20,8 +20,8 @@ export interface SystemIds {
   /** The BIOS product UUID or the hypervisor UUID. */
   readonly hardwareUuid: Uint8Array;
   /**
-   * The fallback for a missing machine ID. Containerised hosts, such as k3d nodes, have no machine
-   * ID and share the same hardware UUID.
+   * The hostname, which is used if there is no machine ID. Containerised hosts, such as k3d nodes,
+   * have no machine ID and share the same hardware UUID.
    */
   readonly hostName: string;
 }

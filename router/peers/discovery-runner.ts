@@ -40,12 +40,12 @@ export class LanDiscovery {
   #timer: NodeJS.Timeout | undefined;
 
   constructor(options: LanDiscoveryOptions, deps: LanDiscoveryDeps) {
-    const { name, port, psk: door, bridge, dockerBridges } = options;
+    const { name, port, psk, bridge, dockerBridges } = options;
     this.#deps = deps;
     const { mesh } = deps;
     const { clock, random, log } = deps.env;
     this.#neighbours = new MulticastDiscovery(
-      { name, port, key: announcementKey(door) },
+      { name, port, key: announcementKey(psk) },
       { random, isKnown: (peer) => mesh.canReach(peer) },
       clock.nowMs(),
     );

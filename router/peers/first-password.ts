@@ -1,6 +1,7 @@
 /**
- * Generates the password of a new network. The package installs an empty password file and the
- * first start fills it in, so machines cloned from the same unstarted image don't share a password.
+ * Generates the password for a new network. The package installs an empty password file, and the
+ * router fills it in on its first start. Hosts created from the same disk image therefore get
+ * different passwords.
  */
 import { existsSync } from 'node:fs';
 import { StateFile } from '../../api/host-resources.js';

@@ -1,6 +1,6 @@
 /**
- * The entry point for everything related to peers. It provides three separate features because they
- * start at different times: the mesh, membership, and commands such as `weave connect`.
+ * The entry point for peer management. The mesh, membership and the peer commands (such as `weave
+ * connect`) are three separate features, because they start at different times.
  */
 import type { Feature } from '../../api/feature.js';
 import type { Members } from '../../mesh/members/members.js';
@@ -26,7 +26,10 @@ export interface Peers extends Feature {
   readonly members: Members | null;
   readonly routerInfo: RouterInfoExchange;
   readonly join: JoinService;
-  /** Updates the warnings about the mesh, and returns its status including unresolved targets. */
+  /**
+   * Updates the mesh's health warnings and returns the mesh status. The status includes connection
+   * targets whose hostnames are not resolved yet.
+   */
   checkMesh(): MeshStatus;
 }
 
@@ -37,7 +40,7 @@ export function createPeers(context: PeersContext, deps: PeeringDeps): Peers {
   const members = context.members.open(name);
   const peering = new Peering(context, deps);
   const { mesh, runner, unresolved } = peering;
-  const facts = new RouterInfoExchange(name, version, mesh.records, env.clock);
+  const routerInfo = new RouterInfoExchange(name, version, mesh.records, env.clock);
 
   const { dbPrefix } = config;
   const secrets = networkSecrets(config, context.members.password);
@@ -49,10 +52,10 @@ export function createPeers(context: PeersContext, deps: PeeringDeps): Peers {
   return {
     peering,
     members,
-    routerInfo: facts,
+    routerInfo,
     join,
     metrics: peerMetrics,
-    report: () => ({ extras: { Routers: facts.report() } }),
+    report: () => ({ extras: { Routers: routerInfo.report() } }),
     checkMesh: () => {
       const { clock, health } = env;
       const status = runner.status();
@@ -60,7 +63,7 @@ export function createPeers(context: PeersContext, deps: PeeringDeps): Peers {
       health.set('routes to hosts', underlayOverlapWarning(status, host));
       health.set('mesh', status.warnings);
       updateIpv6RangeWarning(health, hostDeps.twins.range, status);
-      updateLoopWarning(health, facts.all, status);
+      updateLoopWarning(health, routerInfo.all, status);
       return {
         ...status,
         targets: [...status.targets, ...unresolved.texts],
@@ -95,7 +98,7 @@ export interface PeerApi extends Feature {
   readonly commands: PeerCommands;
 }
 
-/** Creates the routes of `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. */
+/** Creates the HTTP API routes for `weave connect`, `forget`, `rmpeer`, `join-token` and `ping`. */
 export function createPeerApi(
   { config, store }: PeersContext,
   { peering: { runner: mesh, unresolved }, join }: Peers,

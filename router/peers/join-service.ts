@@ -51,8 +51,8 @@ export interface JoinServiceOptions {
   readonly dbPrefix: string;
   readonly identity: JoinIdentity;
   /**
-   * The password and options sent to new hosts. A newer password from the member list takes
-   * precedence.
+   * The network password and options that are sent to joining hosts. If the member list holds a
+   * newer password, that password is sent instead.
    */
   readonly secrets: NetworkSecrets;
 }
@@ -80,11 +80,14 @@ export class JoinService {
    * Rate-limits join attempts, because each costs about 1 ms of CPU time even with an invalid
    * token.
    */
-  readonly #gate = new AcceptRateLimiter();
-  /** Connections waiting to be accepted, by connection ID. BOUNDED by the accept gate. */
+  readonly #rateLimiter = new AcceptRateLimiter();
+  /**
+   * Connections waiting to be accepted, by connection ID. BOUNDED by the queue size of the accept
+   * rate limiter.
+   */
   readonly #waiting = new Map<number, Waiting>();
   #nextConnId = 0;
-  #admission: NodeJS.Timeout | null = null;
+  #acceptTimer: NodeJS.Timeout | null = null;
   #joined = 0;
   #refused = 0;
 
@@ -146,7 +149,7 @@ export class JoinService {
       if (early.length > 0) serve(early);
     };
     this.#waiting.set(connId, { connection, start });
-    const rejected = this.#gate.add({ connId, remoteAddr, localAddr: '' });
+    const rejected = this.#rateLimiter.add({ connId, remoteAddr, localAddr: '' });
     if (rejected !== null) {
       this.#refused++;
       this.#waiting.get(rejected.connId)?.connection.close();
@@ -156,11 +159,11 @@ export class JoinService {
     return {
       handleBytes: (chunk) => {
         if (serve !== null) serve(chunk);
-        else if (!this.#gate.hold(connId, chunk)) connection.close();
+        else if (!this.#rateLimiter.hold(connId, chunk)) connection.close();
       },
       handleClosed: () => {
         clearTimeout(timer);
-        this.#gate.remove(connId);
+        this.#rateLimiter.remove(connId);
         this.#waiting.delete(connId);
       },
     };
@@ -169,17 +172,21 @@ export class JoinService {
   /** Starts the exchange for as many waiting connections as the rate limit allows. */
   #admit(): void {
     const nowMs = this.#deps.env.clock.nowMs();
-    if (this.#admission !== null) clearTimeout(this.#admission);
-    this.#admission = null;
-    for (let next = this.#gate.take(nowMs); next !== null; next = this.#gate.take(nowMs)) {
+    if (this.#acceptTimer !== null) clearTimeout(this.#acceptTimer);
+    this.#acceptTimer = null;
+    for (
+      let next = this.#rateLimiter.take(nowMs);
+      next !== null;
+      next = this.#rateLimiter.take(nowMs)
+    ) {
       const { connId } = next.caller;
       const waiting = this.#waiting.get(connId);
       this.#waiting.delete(connId);
       waiting?.start(next.early);
     }
-    const next = this.#gate.nextTimeout(nowMs);
+    const next = this.#rateLimiter.nextTimeout(nowMs);
     if (next === null) return;
-    this.#admission = setTimeout(() => this.#admit(), Math.ceil(next.atMs - nowMs)).unref();
+    this.#acceptTimer = setTimeout(() => this.#admit(), Math.ceil(next.atMs - nowMs)).unref();
   }
 
   /** Creates the exchange for a connection, and returns the handler for its incoming bytes. */
@@ -200,7 +207,7 @@ export class JoinService {
       connection.close();
       if (exchange.result === 'joined') {
         this.#joined++;
-        this.#gate.refundToken(remoteAddr, clock.nowMs());
+        this.#rateLimiter.refundToken(remoteAddr, clock.nowMs());
         return;
       }
       this.#refused++;
@@ -223,7 +230,10 @@ export class JoinService {
     }
   }
 
-  /** Admits a host. The token's use is stored first, so that a crash cannot allow an extra use. */
+  /**
+   * Admits a host to the network. The token's use count is saved first, so that a crash cannot let
+   * the token be used too often.
+   */
   #admitHost(
     id: Uint8Array,
     { name, publicKey }: Parameters<JoinIssuer['admit']>[1],

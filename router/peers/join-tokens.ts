@@ -12,8 +12,9 @@ export const MAX_JOIN_TOKENS = 1000;
 /** How long an expired token is kept, so that it is rejected as expired rather than as unknown. */
 const RETENTION_MS = 7 * 86_400_000;
 /**
- * How far the clock may be behind a token's issue time. A larger gap means that the clock is wrong,
- * for example after booting without an RTC battery, and would make expired tokens valid again.
+ * The maximum amount by which the current time may precede a token's issue time. A larger
+ * difference means that the clock is wrong, for example after booting without an RTC battery.
+ * Tokens are then rejected, because they may have expired.
  */
 const MAX_STEP_MS = 10 * 60_000;
 
@@ -28,8 +29,8 @@ export interface IssuedToken {
   /** The number of remaining uses, or null for unlimited. */
   readonly usesLeft: number | null;
   /**
-   * The password ID at the time of issue. A password change revokes the token, because a removed
-   * host may know it.
+   * The ID of the network password at the time the token was issued. Changing the password revokes
+   * the token, because a removed host may know the token.
    */
   readonly passwordId: string;
 }

@@ -87,7 +87,8 @@ export class MemberService {
 
   report(): MembersReportInput {
     const { members, mesh, passwordFile, nodeOf } = this.#deps;
-    // Cluster nodes are expected to join at any time, so they are not flagged as new.
+    // Kubernetes nodes are expected to join at any time, so don't report them as newly joined
+    // hosts.
     const list = members.list().map((member) => {
       const isNode = member.newSinceMs !== null && nodeOf(formatPeerName(member.name)) !== null;
       return isNode ? { ...member, newSinceMs: null } : member;
@@ -109,14 +110,15 @@ export class MemberService {
   }
 
   /**
-   * Releases addresses that removed hosts still own because too many other hosts were offline at
-   * the time.
+   * Retries releasing the addresses of removed hosts. The first attempt fails if too many other
+   * hosts are offline.
    */
   async #releasePending(): Promise<void> {
     const { members, mesh, ipam } = this.#deps;
     const self = mesh.status().name;
     const list = members.list();
-    // A readmitted host is listed twice, with its old and its new key. Keep its addresses.
+    // A readmitted host is listed twice, once with its old key and once with its new key. Don't
+    // release the addresses of such a host.
     const present = new Set(list.flatMap(({ name, isMember }) => (isMember ? name : [])));
     const removed = list.filter(({ name, removedBy }) => removedBy === self && !present.has(name));
     const names = new Set(removed.map(({ name }) => name));
@@ -127,8 +129,8 @@ export class MemberService {
   }
 
   /**
-   * Returns the nicknames of current and removed members, and stores them for when those hosts are
-   * offline.
+   * Returns the nicknames of current and removed members. The nicknames are also stored, so that
+   * they remain available while a host is offline.
    */
   #nicknames(): ReadonlyMap<PeerName, string> {
     const { members, mesh, ipam, store } = this.#deps;
@@ -153,8 +155,8 @@ export class MemberService {
   }
 
   /**
-   * Throws if the peer is a cluster node, because it would read the new password from the Secret
-   * and rejoin.
+   * Throws if the peer is a Kubernetes node. A removed node would read the new network password
+   * from the Kubernetes Secret and rejoin.
    */
   #rejectClusterNode(peer: string): void {
     const node = this.#deps.nodeOf(peer);
@@ -180,7 +182,7 @@ export class MemberService {
   }
 
   /**
-   * Takes over a peer's addresses and returns their number.
+   * Takes over a peer's address ranges, and returns the number of addresses taken over.
    * @throws {RequestError} If other hosts can still reach the peer.
    */
   async #remove(peer: string): Promise<number> {

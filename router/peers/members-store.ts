@@ -18,8 +18,8 @@ import { Members, type MembersState } from '../../mesh/members/members.js';
 import { loadOrCreateHostKey } from './own-host-key.js';
 
 /**
- * Above this number of members, a warning asks the user to remove unused hosts. No host can join at
- * MAX_PEERS.
+ * The member count above which a warning asks the user to remove unused hosts. Once the network
+ * reaches MAX_PEERS members, no more hosts can join.
  */
 const MANY_MEMBERS = 9_000;
 const MEMBER_LIMIT_WARNING = `the network has over ${MANY_MEMBERS} members, and the limit is ${MAX_PEERS}; remove hosts that no longer exist with: weave remove HOST...`;
@@ -92,7 +92,7 @@ export class MembersStore {
     return this.#password;
   }
 
-  /** Returns whether this is the network's current password or one of its previous passwords. */
+  /** Returns whether `password` is the current network password or a previous one. */
   isKnownPassword(password: Uint8Array): boolean {
     return this.members?.knows(parseNetworkPassword(password)) ?? false;
   }
@@ -114,8 +114,8 @@ export class MembersStore {
   }
 
   /**
-   * Writes the latest password to the password file. It is needed if this host loses its state, and
-   * for configuring Weave Net 2 peers.
+   * Writes the latest network password to the password file. The file is needed if this host loses
+   * its state, and for configuring Weave Net 2 peers.
    */
   #syncPasswordFile(): void {
     const newest = this.members?.password() ?? null;

@@ -16,7 +16,7 @@ const STATES = ['established', 'pending', 'retrying', 'failed', 'connecting'];
 export const peerMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_connections',
-    'Number of peer connections and targets, by state, overlay and encryption.',
+    'Number of peer connections and connection attempts, by state, transport and encryption.',
     (report) => (report.Router.Connections ?? []).flatMap(connectionSamples),
   ),
   counter(
@@ -41,8 +41,8 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
   gauge(
     'weave_peer_round_trip_seconds',
     'Median round-trip time to a neighbour over recent probes.',
-    ({ WeaveNet: own }) =>
-      (own?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
+    ({ WeaveNet: extras }) =>
+      (extras?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
         const known = peer !== null && measured?.Milliseconds != null;
         return known ? [[{ peer }, measured.Milliseconds / 1000]] : [];
       }),
@@ -50,8 +50,8 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
   counter(
     'weave_peer_probes_total',
     'Latency probes sent to a neighbour, by result.',
-    ({ WeaveNet: own }) =>
-      (own?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
+    ({ WeaveNet: extras }) =>
+      (extras?.Connections ?? []).flatMap(({ Peer: peer, RoundTrip: measured }): MetricSample[] => {
         if (peer === null || measured === null) return [];
         const { TotalProbes: all, TotalLost: lost } = measured;
         return [
@@ -60,14 +60,22 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
         ];
       }),
   ),
-  counter('weave_handshakes_total', 'Completed peer handshakes, by result.', ({ WeaveNet: own }) =>
-    Object.entries(own?.Counters ?? {}).flatMap(([event, count]): MetricSample[] => {
-      const result = HANDSHAKE.exec(event)?.[1];
-      return result === undefined ? [] : [[{ result }, count]];
-    }),
+  counter(
+    'weave_handshakes_total',
+    'Completed peer handshakes, by result.',
+    ({ WeaveNet: extras }) =>
+      Object.entries(extras?.Counters ?? {}).flatMap(([event, count]): MetricSample[] => {
+        const result = HANDSHAKE.exec(event)?.[1];
+        return result === undefined ? [] : [[{ result }, count]];
+      }),
   ),
-  counter('weave_mesh_events_total', 'Control plane events, by name.', ({ WeaveNet: own }) =>
-    samplesByLabel('event', own?.Counters).filter(([{ event = '' }]) => !HANDSHAKE.test(event)),
+  counter(
+    'weave_mesh_events_total',
+    'Number of control plane events, by event name.',
+    ({ WeaveNet: extras }) =>
+      samplesByLabel('event', extras?.Counters).filter(
+        ([{ event = '' }]) => !HANDSHAKE.test(event),
+      ),
   ),
 ];
 
@@ -78,7 +86,7 @@ export const peerMetrics: readonly MetricFamily<Report>[] = [
 function connectionSamples({ Attrs: attributes, State: state }: ReportConnection): MetricSample[] {
   // Export only the states that existing Weave Net 2 dashboards know.
   if (!STATES.includes(state)) return [];
-  // Only established and pending connections have an overlay.
+  // Only established and pending connections have a transport (sleeve or fastdp).
   const live = state === 'established' || state === 'pending';
   const name = live ? attributes?.['name'] : undefined;
   const type = typeof name === 'string' ? name : 'unknown';

@@ -13,24 +13,24 @@ import type { PeersState } from './state.js';
 const SHOWN_MS = 24 * 3_600_000;
 
 /**
- * Formats the other host as `"web1" (192.0.2.7)`. The address is needed because clones have the
- * same hostname.
+ * Formats the host that kept a disputed peer name, for example `"web1" (192.0.2.7)`. The address is
+ * included because cloned hosts have the same hostname.
  */
 export function describeNameOwner({ nickname, address }: PeerNameOwner): string {
   const host = targetHost(address);
   return `"${excerpt(nickname)}"${host === '' ? '' : ` (${host})`}`;
 }
 
-export function peerNameConflictError(holder: PeerNameOwner): WeaveError {
+export function peerNameConflictError(nameOwner: PeerNameOwner): WeaveError {
   return new WeaveError(
     'name-taken',
-    `the host ${describeNameOwner(holder)} has the same peer name as this host`,
+    `the host ${describeNameOwner(nameOwner)} has the same peer name as this host`,
   );
 }
 
 /**
- * Rejects a `--name` that this host previously lost to another host. Otherwise the name would
- * appear unused whenever the other host restarts.
+ * Throws if `--name` specifies a peer name that this host gave up after a conflict. Without this
+ * check, the host could reclaim the name while the other host is restarting.
  * @throws {WeaveError} `name-taken`
  */
 export function assertNameNotLost(
@@ -40,7 +40,7 @@ export function assertNameNotLost(
   if (configuredName === null || lost?.name !== formatPeerName(configuredName)) return;
   throw new WeaveError(
     'name-taken',
-    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.holder}. Remove the option to let this host choose its own name. If this host permanently replaces that host, run 'weave reset --force' and start again`,
+    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.nameOwner}. Remove the option to let this host choose its own name. If this host permanently replaces that host, run 'weave reset --force' and start again`,
   );
 }
 
@@ -50,6 +50,6 @@ export function peerNameChangeWarning(
   wallMs: number,
 ): string | null {
   if (nameConflict === null || wallMs - nameConflict.atMs > SHOWN_MS) return null;
-  const { name, holder, atMs } = nameConflict;
-  return `this host had the same peer name (${name}) as ${holder}, probably because its disk was cloned; at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC it switched to the name ${peerName} and to new addresses`;
+  const { name, nameOwner, atMs } = nameConflict;
+  return `this host had the same peer name (${name}) as ${nameOwner}, probably because its disk was cloned; at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC it switched to the name ${peerName} and to new addresses`;
 }

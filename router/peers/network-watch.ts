@@ -7,8 +7,8 @@ import { RouteEvents } from '../../sys/netlink/route-events.js';
 import { listLocalAddresses } from '../../sys/netlink/rtnetlink.js';
 
 /**
- * The minimum number of polls between notifications. Changes come in bursts, and each notification
- * redials all targets.
+ * The minimum number of polls between two `onChange` calls. Network changes come in bursts, and
+ * each call redials all connection targets.
  */
 const PAUSE_ROUNDS = 3;
 
@@ -17,7 +17,7 @@ export interface NetworkWatchDeps {
   readonly onChange: (lost: ReadonlySet<string>) => void;
 }
 
-/** The kernel interfaces that the watcher reads. Tests replace them. */
+/** The kernel APIs that the watcher uses. Tests substitute fakes. */
 export interface NetworkSource {
   readonly openEvents: () => Pick<RouteEvents, 'take' | 'close'>;
   readonly localAddresses: () => ReadonlySet<string>;

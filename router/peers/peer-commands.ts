@@ -59,7 +59,7 @@ export class PeerCommands {
       if (result.status === 'fulfilled') items.push(result.value);
       else errors.push(errorText(result.reason));
     }
-    // If no entry of the new list is valid, the old targets are kept.
+    // If every entry in the new list is invalid, keep the existing targets.
     const replaces = replace && (items.length > 0 || peers.length === 0);
     if (replaces) unresolved.forget(null);
     unresolved.track(items);
@@ -95,8 +95,8 @@ export class PeerCommands {
     const dialled = connections.flatMap(({ address }) => [address, endpointIp(address) ?? '']);
     const targets = new Set([...named, ...unresolved.texts, ...dialled]);
     mesh.forget(peers);
-    // A hostname target can be forgotten by its IP address, so stop resolving those hostnames
-    // too.
+    // The user may have removed a hostname target by giving its IP address. Stop resolving those
+    // hostnames too.
     const left = new Set(mesh.status().targets);
     unresolved.forget([...peers, ...named.filter((text) => !left.has(text))]);
     await store.flush();

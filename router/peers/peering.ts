@@ -32,9 +32,12 @@ import { currentHostName } from './system-ids.js';
 import { UnresolvedTargets } from './unresolved-targets.js';
 import { VmCloneDetector } from './vm-clone-detector.js';
 
-/** The number of possible short IDs, which are 12 bits long. */
+/** The number of possible short peer IDs. A short ID is 12 bits long. */
 const SHORT_IDS = 4096;
-/** How long to wait for the first connection, and then for the peers' records. */
+/**
+ * How long to wait at startup for the first peer connection, and then for peers to send their
+ * records.
+ */
 const FIRST_CONNECTION_WAIT_MS = 10_000;
 const RECORDS_WAIT_MS = 2000;
 
@@ -49,16 +52,14 @@ export function handshakeFeatures({
   };
 }
 
-/** The part of the run context that this directory uses. */
+/** The part of the run context that the peer features use. */
 export interface PeersContext {
   readonly config: RouterConfig;
   readonly version: string;
   readonly env: Env;
   readonly store: StoredState<PeersState>;
   readonly members: MembersStore;
-  /**
-   * Each component registers its cleanup here as it starts, because they start at different times.
-   */
+  /** The list of shutdown steps. Each component registers its own step when it starts. */
   readonly shutdown: Shutdown;
 }
 
@@ -99,15 +100,15 @@ export class Peering {
     context.shutdown.add('target resolver', () => this.unresolved.stop());
   }
 
-  /** Returns the number of targets that the user specified, excluding this host. */
+  /** Returns the number of connection targets that the user specified, excluding this host. */
   targetCount(): number {
     if (!this.#isConnecting) return this.targets.length;
     return this.mesh.targetCount() + this.unresolved.texts.length;
   }
 
   /**
-   * Returns whether the records of other hosts have had time to arrive since startup, or none are
-   * expected.
+   * Returns whether the initial sync is considered complete. This is the case once peers have had
+   * enough time to send their records, or immediately if no peers are expected.
    */
   isInitialSyncDone(): boolean {
     const nowMs = this.#context.env.clock.nowMs();
@@ -146,7 +147,10 @@ export class Peering {
     await waitForInitialConnections(this.connected, this.runner);
   }
 
-  /** Stores the peer name and the targets of this run, once the start has succeeded. */
+  /**
+   * Stores this run's peer name and connection targets. Call this once the router has started
+   * successfully.
+   */
   storeRun(): void {
     const { config, store } = this.#context;
     store.update({
@@ -163,7 +167,8 @@ export class Peering {
   }
 
   /**
-   * Replaces the peers from the configuration. Peers that were added with `weave connect` are kept.
+   * Updates the connection targets after the configured peer list has changed. Peers that were
+   * added with `weave connect` are kept.
    */
   async setPeers(peers: readonly string[]): Promise<void> {
     const { store } = this.#context;
@@ -189,13 +194,17 @@ export class Peering {
         this.unresolved.retryNow();
       },
     });
-    // Record the current routes, so that later replacements can be detected.
+    // Record the current routes, so that the router can still use them if the user later replaces
+    // them.
     this.#deps.host.routes.check();
     env.scheduler.every(1000, 'host addresses and routes', () => watch.poll(), true);
     shutdown.add('network watcher', () => watch.close());
   }
 
-  /** Starts the background checks that can wait until the router is serving. */
+  /**
+   * Starts the background checks that are not needed during startup: VM clone detection, hostname
+   * tracking and NAT-PMP.
+   */
   watchHost(): void {
     // Reading the hardware clock takes a few milliseconds, so this is not done earlier in
     // startup.
@@ -229,8 +238,8 @@ export class Peering {
   }
 
   /**
-   * Starts NAT-PMP port mapping. This requires a password, because any outside host could otherwise
-   * join.
+   * Starts NAT-PMP port mapping. It is skipped if the network has no password, because any host on
+   * the Internet could then join.
    */
   #mapPorts(): void {
     const { config, env } = this.#context;
@@ -275,8 +284,8 @@ export class Peering {
         name,
         nickname: config.nickname,
         uid: random.uint64() || 1n,
-        // Reuse the previous run's short ID, because the kernel may still be sending frames with
-        // it.
+        // Reuse the previous run's short peer ID, because kernel forwarding may still be sending
+        // frames that carry that ID.
         shortId: fastdp?.inheritedShortId ?? randomBelow(random, SHORT_IDS),
         port: config.port,
         members,

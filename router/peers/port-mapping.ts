@@ -17,10 +17,11 @@ const PROTOCOLS = { udp: 1, tcp: 2 } as const;
 type Protocol = keyof typeof PROTOCOLS;
 const RESPONSE = 128;
 const RESPONSE_BYTES = 16;
-/** The timeouts of the three attempts of a request. */
+/** The timeout for each of the three attempts to send a NAT-PMP request. */
 const WAITS_MS = [250, 500, 1_000];
 /**
- * The lifetime of a mapping. It is not deleted on shutdown, because most shutdowns are restarts.
+ * The requested lifetime of a NAT-PMP mapping. The mapping is left in place on shutdown, because
+ * the router usually restarts soon afterwards.
  */
 const LIFETIME_SECONDS = 3600;
 /** The renewal interval. It is short because a gateway loses its mappings when it restarts. */
@@ -29,8 +30,8 @@ const RENEW_MS = 5 * 60_000;
 export interface PortMappingDeps {
   readonly env: Env;
   /**
-   * Returns whether this host is behind NAT, meaning that neighbours see a source address that it
-   * doesn't have.
+   * Returns whether this host is behind NAT. It is behind NAT if its neighbours see a source
+   * address that is not assigned to any local interface.
    */
   readonly isBehindNat: () => boolean;
   /** Overrides the default gateway lookup in tests. */
@@ -49,8 +50,8 @@ export class PortMapping {
   }
 
   /**
-   * Requests or renews the mapping when it is due. Call it every few seconds. Most gateways don't
-   * respond, which is not an error.
+   * Requests or renews the port mapping if it is due. Call this every few seconds. Most gateways
+   * don't support NAT-PMP, so a missing response is not an error.
    */
   async refresh(): Promise<void> {
     const { isBehindNat, gateway = defaultGateway } = this.#deps;

@@ -1,6 +1,6 @@
 /**
- * Implements `weave rmpeer`: takes over a dead peer's addresses and makes all hosts stop dialling
- * it.
+ * Implements `weave rmpeer`, which takes over the address ranges of a dead peer and makes all hosts
+ * stop dialling that peer.
  */
 
 import { parsePeerName } from '../../core/peer-name.js';

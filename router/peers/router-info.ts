@@ -1,6 +1,7 @@
 /**
- * Publishes this router's version, start time and looping bridge ports in the record store, and
- * collects the same information from other routers. The record format is:
+ * Publishes this router's version, its start time and any bridge ports that are part of a
+ * forwarding loop. It also collects the same information from other routers. The format in the
+ * record store is:
  *
  *   start time u48 (Unix seconds) ‖ space-separated UTF-8 strings: version, then port names
  */
@@ -31,18 +32,18 @@ export class RouterInfoExchange {
   readonly #records: RecordPubSub;
   readonly #clock: Clock;
   readonly #startedMs: number;
-  #own: RouterInfo;
+  #localInfo: RouterInfo;
   /** The records of other routers. BOUNDED by the number of hosts in the topology. */
   readonly #others = new Map<PeerName, RouterInfo>();
 
-  constructor(self: PeerName, version: string, book: RecordPubSub, clock: Clock) {
+  constructor(self: PeerName, version: string, records: RecordPubSub, clock: Clock) {
     this.#self = self;
-    this.#records = book;
+    this.#records = records;
     this.#clock = clock;
     this.#startedMs = clock.nowMs();
-    this.#own = { version, startedSeconds: Number.NEGATIVE_INFINITY, loopedPorts: [] };
-    book.subscribe(HOST_RECORD_TYPE.facts, {
-      decode: readFacts,
+    this.#localInfo = { version, startedSeconds: Number.NEGATIVE_INFINITY, loopedPorts: [] };
+    records.subscribe(HOST_RECORD_TYPE.facts, {
+      decode: decodeRouterInfo,
       onRecords: (host, [record]) => {
         if (record === undefined) this.#others.delete(host);
         else this.#others.set(host, record);
@@ -53,7 +54,7 @@ export class RouterInfoExchange {
 
   /** The information about every router, including the local one. */
   get all(): ReadonlyMap<PeerName, RouterInfo> {
-    return new Map([...this.#others, [this.#self, this.#own]]);
+    return new Map([...this.#others, [this.#self, this.#localInfo]]);
   }
 
   /** Returns the version and uptime of each router, for the report. */
@@ -67,18 +68,18 @@ export class RouterInfoExchange {
   }
 
   /**
-   * Republishes the local record if the looping ports or the start time have changed. Call it
-   * periodically.
+   * Republishes the local record if the start time or the list of looped bridge ports has changed.
+   * Call this periodically.
    */
   publish(ports: readonly string[]): void {
-    const own = this.#own;
+    const localInfo = this.#localInfo;
     const upMs = this.#clock.nowMs() - this.#startedMs;
     const startedSeconds = Math.max(0, Math.floor((this.#clock.wallMs() - upMs) / 1000));
     const loopedPorts = ports.slice(0, MAX_PORTS);
-    const hasClockStepped = Math.abs(startedSeconds - own.startedSeconds) > CLOCK_STEP_S;
-    if (!hasClockStepped && loopedPorts.join() === own.loopedPorts.join()) return;
-    this.#own = { ...own, startedSeconds, loopedPorts };
-    const texts = utf8([own.version, ...loopedPorts].join(' '));
+    const hasClockStepped = Math.abs(startedSeconds - localInfo.startedSeconds) > CLOCK_STEP_S;
+    if (!hasClockStepped && loopedPorts.join() === localInfo.loopedPorts.join()) return;
+    this.#localInfo = { ...localInfo, startedSeconds, loopedPorts };
+    const texts = utf8([localInfo.version, ...loopedPorts].join(' '));
     this.#records.publish(
       HOST_RECORD_TYPE.facts,
       0,
@@ -87,7 +88,7 @@ export class RouterInfoExchange {
   }
 }
 
-function readFacts(content: Uint8Array): RouterInfo {
+function decodeRouterInfo(content: Uint8Array): RouterInfo {
   const reader = new ByteReader(content);
   const startedSeconds = reader.u48be();
   const [version = '', ...loopedPorts] = fromUtf8(reader.bytes(reader.remaining))

@@ -19,7 +19,7 @@ export const peersState = z.object({
    * forgets offline hosts.
    */
   memberNicknames: z.record(z.string(), z.string()).default({}),
-  /** The last peer name that this host gave up after a name conflict. */
+  /** The most recent peer name conflict that this host lost, or null if there has been none. */
   nameConflict: z
     .object({
       /** The old peer name, in MAC address format. */
@@ -36,8 +36,10 @@ export const peersState = z.object({
 export type PeersState = z.infer<typeof peersState>;
 
 /**
- * Drops the names and addresses that cannot be parsed, for example after a manual edit.
- * @param isReadable Runs a check, and returns false after logging a warning if the check throws.
+ * Returns the stored state without any names or addresses that cannot be parsed, for example after
+ * a manual edit.
+ * @param isReadable Runs a validation function. If the function throws, it logs a warning and
+ *   returns false.
  */
 export function sanitizePeersState(
   { peerName, neighbours }: PeersState,

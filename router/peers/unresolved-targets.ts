@@ -166,7 +166,7 @@ export class UnresolvedTargets {
 
   #recordFailure(text: string, failure: Failure): void {
     const before = this.#waiting.get(text);
-    // A previously resolved target keeps its last address.
+    // If the target was resolved before, ignore the failure and keep using its last known address.
     if (before === undefined) return;
     this.#waiting.set(text, failure);
     if (before?.text === failure.text) return;

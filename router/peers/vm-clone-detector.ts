@@ -17,12 +17,12 @@ import type { Env } from '../../core/env.js';
 import { errorCode, errorText } from '../../core/errors.js';
 import { KernelLog } from '../../sys/kernel-log.js';
 
-/**
- * The hardware clock is read only once in this many polls, because a read takes up to a
- * millisecond.
- */
+/** The number of polls between reads of the hardware clock. Each read takes up to a millisecond. */
 const ROUNDS_PER_READING = 4;
-/** The smallest clock jump that counts. Routine NTP corrections are smaller. */
+/**
+ * The smallest clock jump that indicates a suspended or cloned VM. Routine NTP corrections are
+ * smaller.
+ */
 const JUMP_MS = 5_000;
 /**
  * The kernel's log message for a VM fork. Source: drivers/char/random.c, `add_vmfork_randomness`.
@@ -60,7 +60,8 @@ interface Detector {
    */
   readonly pauseMs: () => number;
   /**
-   * A pause that another detector has already reported and this one is expected to repeat, or 0.
+   * The length of a pause that another detector has already reported, or 0 if there is none. This
+   * detector is expected to see the same pause later, and must not report it again.
    */
   awaitedMs: number;
 }
@@ -82,8 +83,8 @@ export class VmCloneDetector {
     let round = 0;
     this.#add('VM generation ID changed', () => this.#watchLog());
     this.#add('hardware clock jumped forward', () => {
-      // The kernel and hwclock(8) set the hardware clock from the system clock, which is not a
-      // pause.
+      // Ignore a jump to the system time. It means that the kernel or hwclock(8) has set the
+      // hardware clock, not that the VM was paused.
       const isSet = (ms: number): boolean => Math.abs(ms - clock.wallMs()) < JUMP_MS;
       const pauseMs = this.#watchClock(hardwareMs, isSet);
       return () => (++round % ROUNDS_PER_READING === 0 ? pauseMs() : 0);
@@ -164,8 +165,8 @@ export class VmCloneDetector {
       const ms = readMs();
       const offsetMs = ms - clock.nowMs();
       const jumpMs = offsetMs - beforeMs;
-      // Ignore a return to the highest offset seen. Two daemons may be competing, or correcting
-      // a stalled clock.
+      // Ignore a jump back to the highest offset seen so far. Such jumps occur when two time
+      // daemons compete, or when a daemon corrects a stalled clock.
       const isReturn = Math.abs(offsetMs - furthestMs) < JUMP_MS;
       beforeMs = offsetMs;
       furthestMs = Math.max(furthestMs, offsetMs);
@@ -175,9 +176,9 @@ export class VmCloneDetector {
 }
 
 /**
- * Returns whether another detector has already reported this pause. A VM generation change always
- * counts as new, because both copies produce the same random numbers, and thus the same keys, until
- * the kernel reseeds.
+ * Returns whether another detector has already reported this pause. A change of the VM generation
+ * ID is always treated as new. Until the kernel reseeds its random number generator, both copies of
+ * the VM generate the same keys.
  */
 const isAlreadyReported = ({ awaitedMs }: Detector, pauseMs: number): boolean =>
   pauseMs < Number.POSITIVE_INFINITY &&

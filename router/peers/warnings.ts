@@ -36,22 +36,25 @@ export function updateIpv6RangeWarning(
 }
 
 /**
- * Warns about forwarding loops. Only hosts with a looping port warn, because the fix refers to a
- * local port.
+ * Raises a health warning about forwarding loops. The warning is only raised on hosts that have a
+ * looped bridge port, because the suggested command detaches a local port.
  */
 export function updateLoopWarning(
   health: Health,
-  facts: ReadonlyMap<PeerName, RouterInfo>,
+  routerInfo: ReadonlyMap<PeerName, RouterInfo>,
   { name: self, peers }: Pick<MeshStatus, 'name' | 'peers'>,
 ): void {
-  const own = facts.get(self)?.loopedPorts ?? [];
+  const localPorts = routerInfo.get(self)?.loopedPorts ?? [];
   const others = peers.flatMap(({ name, nickname }) => {
-    const ports = name === self ? [] : (facts.get(name)?.loopedPorts ?? []);
+    const ports = name === self ? [] : (routerInfo.get(name)?.loopedPorts ?? []);
     return ports.map((port) => `${port} on ${escapeUnprintable(nickname)}`);
   });
-  const ports = [...own.map((port) => `${port} on this host`), ...others.slice(0, MAX_NAMED)];
-  const text = `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${LOOPED_PORT_FRAMES_PER_SECOND} frames per second. Unless you are logged in through that port, detach it with 'ip link set ${own[0]} nomaster'`;
-  health.set('loop', own.length === 0 ? null : text);
+  const ports = [
+    ...localPorts.map((port) => `${port} on this host`),
+    ...others.slice(0, MAX_NAMED),
+  ];
+  const text = `forwarding loop through ${ports.join(' and ')}: the same network is attached to the overlay twice, and is limited to ${LOOPED_PORT_FRAMES_PER_SECOND} frames per second. Unless you are logged in through that port, detach it with 'ip link set ${localPorts[0]} nomaster'`;
+  health.set('loop', localPorts.length === 0 ? null : text);
 }
 
 /**
@@ -75,8 +78,8 @@ export function underlayOverlapWarning(
 }
 
 /**
- * Returns the reason why the other hosts reject this host, or null if any is connected or none
- * rejects it.
+ * Returns the reason why the other hosts refuse connections from this host. Returns null if this
+ * host is connected to any peer, or if no peer has refused it.
  */
 export const findExclusionReason = ({ connections }: Pick<MeshStatus, 'connections'>) =>
   explainNetworkRejection(
@@ -84,9 +87,9 @@ export const findExclusionReason = ({ connections }: Pick<MeshStatus, 'connectio
   );
 
 /**
- * Guards changes, such as issuing tokens or removing members, that would not reach the rest of the
- * network while this host is excluded from it.
- * @throws {RequestError} `left-out` if the other hosts reject this host.
+ * Throws if the other hosts refuse connections from this host. Call this before issuing a join
+ * token or removing a member, because the change could not reach the rest of the network.
+ * @throws {RequestError} `left-out`
  */
 export function assertNotExcluded(status: Pick<MeshStatus, 'connections'>): void {
   const refusal = findExclusionReason(status);

@@ -12,8 +12,8 @@ export interface UnredactedInvocation {
 }
 
 /**
- * Moves the password from the arguments to the environment, for starting a child process. Any local
- * user could read a password in the child's arguments until the child hides them.
+ * Moves the password from the command-line arguments to the environment before a child process is
+ * started. Otherwise any local user could read the password in the process list.
  */
 export function movePasswordToEnvironment({
   argv,
@@ -23,9 +23,10 @@ export function movePasswordToEnvironment({
   const password = settings.findLast(({ option }) => option === 'password')?.value ?? '';
   if (password === '') return { argv, env };
   // Remove --password-file too, because it would take precedence over the environment variable.
-  const isPassword = (word: string | undefined): boolean => /^--password(-file)?$/.test(word ?? '');
+  const isPassword = (argument: string | undefined): boolean =>
+    /^--password(-file)?$/.test(argument ?? '');
   const others = argv.filter(
-    (word, i) => !isPassword(word.split('=', 1)[0]) && !isPassword(argv[i - 1]),
+    (argument, i) => !isPassword(argument.split('=', 1)[0]) && !isPassword(argv[i - 1]),
   );
   return { argv: others, env: { ...env, [PASSWORD_VARIABLE]: password } };
 }

@@ -1,6 +1,6 @@
 /**
- * Creates the `TakeOver` for a run, with the dry run and probe connections based on this router's
- * settings.
+ * Creates the `TakeOver` object, which performs the handover from a running router. The dry run and
+ * the probe connections use the new router's settings.
  */
 import { parseNetworkPassword } from '../../core/crypto/network-password.js';
 import type { HostFeature } from '../../host/index.js';
@@ -10,7 +10,9 @@ import { handshakeFeatures } from '../peers/peering.js';
 import type { RouterDeps, RunContext } from '../run-context.js';
 import { TakeOver } from './take-over.js';
 
-/** The run that is starting. Both fields change during startup, so they are read on demand. */
+/**
+ * The router run that is starting. Both fields change during startup, so they are read on demand.
+ */
 interface StartingRun {
   readonly context: RunContext;
   readonly host: Pick<HostFeature, 'hasBridge'> | null;
@@ -22,7 +24,8 @@ export function createTakeOver(run: StartingRun, processEnv: RouterDeps['process
     env,
     dryRun: () => tryDryRun(run, processEnv),
     newPeers: () => newPeers(run.context),
-    probe: (address) => probeHandshake(address, trialOptions(run.context), { random: env.random }),
+    probe: (address) =>
+      probeHandshake(address, buildProbeOptions(run.context), { random: env.random }),
   });
 }
 
@@ -45,14 +48,17 @@ async function tryDryRun(
   });
 }
 
-/** Returns the configured peers, or none if this run continues with the old router's targets. */
+/**
+ * Returns the configured peers, or an empty list if this run reuses the old router's connection
+ * targets.
+ */
 function newPeers({ config, store }: RunContext): readonly string[] {
   const { peers: given, resume } = config;
   const stored = { given: store.state.configuredTargets, targets: store.state.targets };
   return continuesLastRun({ given, resume, stored }) ? [] : given;
 }
 
-function trialOptions({ config, members }: RunContext): HandshakeProbeOptions {
+function buildProbeOptions({ config, members }: RunContext): HandshakeProbeOptions {
   const password = members.password && parseNetworkPassword(members.password);
   return {
     minVersion: config.minProtocolVersion,
@@ -60,7 +66,8 @@ function trialOptions({ config, members }: RunContext): HandshakeProbeOptions {
     addresses: config.host,
     password,
     extraFeatures: handshakeFeatures(config),
-    // Traffic between trusted subnets is not encrypted.
+    // Don't require a common cipher if trusted subnets are configured, because traffic within them
+    // is not encrypted.
     ciphers: password !== null && config.trustedSubnets.length === 0 ? config.ciphers : null,
   };
 }

@@ -1,6 +1,7 @@
 /**
- * Performs a dry run before a take-over. It starts a second router with the same settings in a
- * private network namespace, on a copy of the stored state, and waits until it is ready.
+ * Performs a dry run before a handover. It starts a second router with the same settings in a
+ * private network namespace, using a copy of the stored state, and waits until that router is
+ * ready.
  *
  * This catches failures while the old router is still forwarding: a missing capability or device, a
  * listen address that the host doesn't have, unreadable state, or a full disk.
@@ -67,7 +68,7 @@ export async function dryRunRouter(options: DryRunOptions): Promise<string | nul
     const fault = await untilReady(router, socketPath);
     if (fault === null) return null;
     const reason = hasEnded(router)
-      ? storedFault(dbPrefix)
+      ? readExitReason(dbPrefix)
       : `timed out waiting for readiness: ${fault}`;
     return `a dry run with the new settings failed: ${reason}`;
   } catch (error) {
@@ -83,8 +84,8 @@ export async function dryRunRouter(options: DryRunOptions): Promise<string | nul
 }
 
 /**
- * Files that the dry run must not see. It would reattach the workloads, and the exit record belongs
- * to the real router.
+ * The state files that are not copied for the dry run. With the workload registry, the dry run
+ * would reattach real workloads. The exit reason file belongs to the real router.
  */
 const NOT_COPIED = [StateFile.workloads, StateFile.fault, DRY_RUN_DIRECTORY];
 
@@ -102,16 +103,16 @@ function copyState(dbPrefix: string, directory: string): void {
  * listeners can bind.
  */
 function spawnIsolated(
-  { args: words, password, env }: DryRunOptions,
-  places: readonly string[],
+  { args, password, env }: DryRunOptions,
+  pathOptions: readonly string[],
 ): ChildProcess {
   const { NOTIFY_SOCKET: _, WATCHDOG_USEC: __, ...others } = env;
   const open = password === null ? ['--password='] : [];
-  const argv = [...process.execArgv, process.argv[1] ?? '', ...words, ...open];
+  const argv = [...process.execArgv, process.argv[1] ?? '', ...args, ...open];
   const addresses = listLocalAddresses();
   return withNewNetns(() => {
     addLoopbackAddresses(addresses);
-    return spawn(process.execPath, [...argv, ...ISOLATION_OPTIONS, ...places], {
+    return spawn(process.execPath, [...argv, ...ISOLATION_OPTIONS, ...pathOptions], {
       // If this process is killed, the IPC channel closes and the child exits. See signals.ts.
       stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
       env: { ...others, [PASSWORD_VARIABLE]: password === null ? '' : fromUtf8(password) },
@@ -134,8 +135,8 @@ function addLoopbackAddresses(addresses: readonly Ip[]): void {
 }
 
 /**
- * Waits until the router is ready and returns null. If it exits or times out first, returns the
- * last readiness error.
+ * Waits for the dry-run router to become ready. Returns null on success, or the last readiness
+ * error if the router exits or the wait times out.
  */
 async function untilReady(router: ChildProcess, socketPath: string): Promise<string | null> {
   const client = new RouterClient(httpTransport([{ kind: 'unix', path: socketPath }]));
@@ -149,7 +150,7 @@ async function untilReady(router: ChildProcess, socketPath: string): Promise<str
 const hasEnded = ({ exitCode, signalCode }: ChildProcess): boolean =>
   exitCode !== null || signalCode !== null;
 
-function storedFault(dbPrefix: string): string {
+function readExitReason(dbPrefix: string): string {
   const { fault } = JSON.parse(readFileSync(`${dbPrefix}${StateFile.fault}`, 'utf8'));
   return fault;
 }

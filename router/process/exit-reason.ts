@@ -1,7 +1,7 @@
 /**
  * Records why the last router on this host exited, so that `weave doctor` doesn't have to find and
- * parse its log. While the router runs, the file says that it was killed or crashed, and an orderly
- * exit replaces that with the real reason.
+ * parse its log. At startup the file is written with the reason "killed or crashed". An orderly
+ * exit overwrites it with the real reason.
  */
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
@@ -33,17 +33,26 @@ export class ExitReasonRecorder {
     this.#path = `${dbPrefix}${StateFile.fault}`;
   }
 
-  /** Records that this process is starting, unless the record belongs to another running router. */
+  /**
+   * Records that this process is starting. The exit reason file is left unchanged if it belongs to
+   * another running router.
+   */
   starting(): void {
     this.ended(KILLED);
   }
 
-  /** Claims the record for this process, once it has become the host's router. */
+  /**
+   * Takes ownership of the exit reason file. Call this once this process has become the host's
+   * router.
+   */
   running(): void {
     this.#write(KILLED);
   }
 
-  /** Records the reason for the exit, or deletes the record after a requested stop (null). */
+  /**
+   * Records the reason for the exit. If the reason is null, the stop was requested and the file is
+   * deleted instead.
+   */
   ended(fault: string | null): void {
     if (this.#isOwnedByOtherProcess()) return;
     if (fault === null) this.#change(() => rmSync(this.#path, { force: true }));

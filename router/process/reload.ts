@@ -13,7 +13,7 @@ import type { LoadedConfig, StartRequest } from '../options/router-config.js';
 const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-flows']);
 
 /**
- * The options that a take-over cannot change, because the new process uses them to find the old
+ * The options that cannot be changed through a handover. The new process uses them to find the old
  * process and its state.
  */
 const NOT_HANDED_OVER: ReadonlySet<string> = new Set(['db-prefix', 'socket']);
@@ -23,15 +23,18 @@ export interface ConfigReloaderDeps {
   readonly read: () => StartRequest;
   readonly log: Logger;
   readonly health: Health;
-  /** Starts a new process to take over. Returns false if that is not possible. */
+  /**
+   * Starts a new router process to replace this one. Returns false if no service manager is
+   * available for the handover.
+   */
   readonly replace: () => boolean;
   readonly setLog: (config: LoadedConfig['config']) => void;
   readonly router: {
-    /** Replaces the peers from the configuration. */
+    /** Updates the connection targets to match the configured peer list. */
     setPeers(peers: readonly string[]): Promise<void>;
     /** Enables or disables flow sampling. */
     sampleFlows(enabled: boolean): void;
-    /** Returns whether this is the network's current password or one of its previous passwords. */
+    /** Returns whether `password` is the current network password or a previous one. */
     isOwnPassword(password: Uint8Array): boolean;
     /** Notifies the service manager that a reload has started (false) or finished (true). */
     reloading(isFinished: boolean): void;
@@ -54,7 +57,7 @@ export class ConfigReloader {
     });
   }
 
-  /** Unblocks `run`. Call it once the router is ready. */
+  /** Allows reloads to proceed. Call this once the router is ready. */
   allow(): void {
     this.#allow();
   }

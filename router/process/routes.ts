@@ -1,5 +1,5 @@
 /**
- * The HTTP routes that stop the daemon: `weave reset`, `weave stop` and the hand-over during an
+ * The HTTP routes that stop the daemon: `weave reset`, `weave stop` and the handover during an
  * upgrade.
  */
 import { ApiPath } from '../../api/http-paths.js';
@@ -13,7 +13,7 @@ export interface Lifecycle {
   reset(): Promise<string>;
   /** Starts a clean shutdown. */
   stop(): void;
-  /** Starts a clean shutdown after which another router takes over. */
+  /** Starts a clean shutdown so that a new router process can replace this one. */
   handOver(): void;
 }
 
@@ -28,8 +28,8 @@ export const lifecycleRoutes = (lifecycle: Lifecycle): Route[] => [
 ];
 
 /**
- * Creates a route that shuts down only after its response is sent, because the shutdown closes the
- * connection.
+ * Creates a route that triggers a shutdown. The shutdown starts after the response has been sent,
+ * because it closes the client's connection.
  */
 const shutdownRoute = (path: string, shutDown: () => void): Route => ({
   method: 'POST',

@@ -9,8 +9,8 @@ import { sdNotify } from '../../sys/sd-notify.js';
 import { MAX_LOOP_AGE_MS } from '../report/readiness.js';
 
 /**
- * The watchdog ping. The timer keeps running during a hand-over, so both the old and the new router
- * send it.
+ * The systemd watchdog message. The watchdog timer keeps running during a handover, so both the old
+ * and the new router send this message.
  */
 const ALIVE = 'WATCHDOG=1';
 

@@ -30,7 +30,8 @@ export function handleSignals(
   // can reach it.
   process.on('SIGUSR1', describeState);
   process.on('SIGPIPE', () => {});
-  // Exit if this is a dry run whose parent was killed. Only dry runs have an IPC channel.
+  // Exit if this process is a dry run and its parent has been killed. Only dry runs have an IPC
+  // channel.
   process.once('disconnect', () => process.exit(1));
   const onUncaughtError = (error: unknown): void => {
     const stack = error instanceof Error ? error.stack : undefined;

@@ -1,8 +1,8 @@
 /**
- * Applies an upgrade or a configuration change with minimal downtime. On reload, if another version
- * was installed or a changed setting requires a restart, the router spawns a successor with
- * `--take-over`. When the successor requests the hand-over, the service manager is told that it is
- * the new main process. If the successor fails to start, the current process keeps running.
+ * Applies an upgrade or a configuration change with minimal downtime. On reload, the router spawns
+ * a successor process with `--take-over` if another version was installed or a changed setting
+ * requires a restart. When the successor requests the handover, the router tells the service
+ * manager the successor's PID. If the successor fails to start, the current process keeps running.
  * Source: sd_notify(3), MAINPID.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
@@ -23,8 +23,8 @@ export class SuccessorProcess {
   readonly #deps: SuccessorDeps;
   #process: ChildProcess | null = null;
   /**
-   * Whether another reload was requested after the successor started, so that its settings may be
-   * stale.
+   * Whether another reload was requested after the successor process started. If so, the successor
+   * may have read outdated settings.
    */
   #isOutdated = false;
 
@@ -38,8 +38,8 @@ export class SuccessorProcess {
   }
 
   /**
-   * Handles the hand-over. Returns the successor's PID, or null if an unrelated process is taking
-   * over.
+   * Prepares for the handover. Returns the successor's PID, or null if the handover was requested
+   * by a process that this router did not start.
    */
   takesOver(): number | null {
     // The successor has installed its SIGHUP handler by now, so it can be told to reload.
@@ -78,8 +78,8 @@ export class SuccessorProcess {
       return true;
     }
     // This process may itself have been started with --take-over, so avoid passing it twice.
-    const { argv: words, env } = movePasswordToEnvironment(given);
-    const options = words.filter((word) => word !== '--take-over');
+    const { argv: args, env } = movePasswordToEnvironment(given);
+    const options = args.filter((argument) => argument !== '--take-over');
     const argv = [...process.execArgv, program, ...options, '--take-over'];
     const successor = spawn(process.execPath, argv, { stdio: 'inherit', env });
     this.#process = successor;

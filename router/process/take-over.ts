@@ -1,7 +1,7 @@
 /**
  * Implements `--take-over`, which replaces a running router with minimal downtime. A wrong setting
  * must not disconnect the host, so the new router first performs a dry run (dry-run.ts) and probes
- * the old router's neighbours. Only if both succeed does it request the hand-over. The old router
+ * the old router's neighbours. It requests the handover only if both checks succeed. The old router
  * then saves its state and exits, which releases the state lock.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -16,25 +16,26 @@ import { StateLock } from '../../host/index.js';
 import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
 
 /**
- * How long a normal start waits for the state lock, which a router that is shutting down may still
- * hold.
+ * How long a normal start waits for the state lock. A router that is shutting down may still hold
+ * the lock.
  */
 const ORDINARY_WAIT_MS = 2_000;
 /**
- * How long a take-over waits for the state lock. This exceeds the old router's shutdown timeout.
+ * How long a handover waits for the state lock. This is longer than the old router's shutdown
+ * timeout.
  */
 const TAKE_OVER_WAIT_MS = 15_000;
 /**
- * How long to retry a neighbour that rejects the probe. After a cluster-wide password change, old
- * routers keep running for 20 s.
+ * How long to keep probing a neighbour that rejects the connection. After a cluster-wide password
+ * change, routers with the old password keep running for 20 s.
  */
 const REFUSED_LIMIT_MS = 25_000;
 /**
- * How long to retry an unresponsive neighbour. The running router drops a dead neighbour within 60
- * s.
+ * How long to keep probing a neighbour that does not respond. If the neighbour is dead, the running
+ * router disconnects from it within a minute.
  */
 const SILENT_LIMIT_MS = 75_000;
-const TRIAL_INTERVAL_MS = 2_000;
+const PROBE_INTERVAL_MS = 2_000;
 /** Maximum number of neighbours to probe. */
 const MAX_PROBED = 16;
 
@@ -49,11 +50,11 @@ export interface TakeOverOptions {
 }
 
 /** Returns the `ip:port` of each peer that is given as an IP address. Hostnames are skipped. */
-const addressesOf = (given: readonly string[], ownPort: number): readonly Neighbour[] =>
+const addressesOf = (given: readonly string[], localPort: number): readonly Neighbour[] =>
   given.flatMap((text) => {
     const { ip, port } = parseTargetAddress(text);
     if (ip === null) return [];
-    return [{ address: formatEndpoint({ ip, port: Number(port ?? ownPort) }), isDialable: true }];
+    return [{ address: formatEndpoint({ ip, port: Number(port ?? localPort) }), isDialable: true }];
   });
 
 export interface TakeOverDeps {
@@ -63,7 +64,7 @@ export interface TakeOverDeps {
    * success.
    */
   readonly dryRun: () => Promise<string | null>;
-  /** Returns the configured peers, or none if they are the same as the running router's. */
+  /** Returns the configured peers, or an empty list if the running router has the same peers. */
   readonly newPeers: () => readonly string[];
   /** Probes the router at `ip:port` to check whether it would accept a connection. */
   readonly probe: (address: string) => Promise<HandshakeProbeResult>;
@@ -73,8 +74,8 @@ interface Neighbour {
   /** The `ip:port` on which the neighbour is assumed to listen. */
   readonly address: string;
   /**
-   * Whether the address is expected to accept connections, because it is a target or the running
-   * router dialled it.
+   * Whether the neighbour is expected to accept connections. This is the case if it is a configured
+   * peer, or if the running router connected to it outbound.
    */
   readonly isDialable: boolean;
 }
@@ -114,15 +115,16 @@ export class TakeOver {
   }
 
   /**
-   * Whether another router is still serving the workloads, which it does until `finish` is called.
+   * Whether the old router still holds the state lock. It keeps forwarding traffic until `finish`
+   * is called.
    */
   get isPending(): boolean {
     return !this.#lock.tryAcquire();
   }
 
   /**
-   * Performs the take-over. Call it once everything is loaded. Resolves when this process holds the
-   * state lock.
+   * Performs the handover. Call this once the new router is ready to forward traffic. Resolves when
+   * this process holds the state lock.
    * @throws {WeaveError} `state-in-use`, `state-unwritable`, `hand-over-refused`, `trial-failed`
    */
   async finish(): Promise<void> {
@@ -133,7 +135,7 @@ export class TakeOver {
     if (fault !== null) {
       throw new WeaveError(
         'trial-failed',
-        `take-over aborted, and the current router keeps running: ${fault}`,
+        `handover aborted, and the current router keeps running: ${fault}`,
       );
     }
     await this.#awaitAcceptance(running);
@@ -157,28 +159,29 @@ export class TakeOver {
    * @throws {WeaveError} `trial-failed`
    */
   async #awaitAcceptance(running: RouterClient): Promise<void> {
-    const { newPeers, probe: call } = this.#deps;
+    const { newPeers, probe } = this.#deps;
     const { clock, log } = this.#deps.env;
     const given = addressesOf(newPeers(), this.#options.port);
     const accepted = new Set<string>();
     let last: string | null = null;
-    for (const startMs = clock.nowMs(); ; await sleep(TRIAL_INTERVAL_MS)) {
+    for (const startMs = clock.nowMs(); ; await sleep(PROBE_INTERVAL_MS)) {
       const { neighbours, port } = await this.#peeringOf(running);
       const fault =
         neighbours.length > 0 && port !== this.#options.port
           ? { reason: `the other hosts connect to port ${port}`, limitMs: REFUSED_LIMIT_MS }
-          : ((await probeNeighbours(neighbours, accepted, call)) ??
-            (neighbours.length > 0 ? await probeNeighbours(given, accepted, call) : null));
+          : ((await probeNeighbours(neighbours, accepted, probe)) ??
+            (neighbours.length > 0 ? await probeNeighbours(given, accepted, probe) : null));
       if (fault === null || this.#lock.tryAcquire()) return;
       const { reason, limitMs } = fault;
       if (clock.nowMs() - startMs >= limitMs) {
-        const remedy = 'to change this setting on all hosts, stop the current router first';
+        const advice = 'to change this setting on all hosts, stop the current router first';
         throw new WeaveError(
           'trial-failed',
-          `take-over aborted, and the current router keeps running: ${reason}; ${remedy}`,
+          `handover aborted, and the current router keeps running: ${reason}; ${advice}`,
         );
       }
-      if (reason !== last) log.warn('take-over delayed; retrying', { reason });
+      if (reason !== last)
+        log.warn('handover to the new router process is delayed; retrying', { reason });
       last = reason;
     }
   }
@@ -192,60 +195,61 @@ export class TakeOver {
     readonly port: number;
   }> {
     const report = await running.report().catch(() => null);
-    const { port: ownPort } = this.#options;
+    const { port: localPort } = this.#options;
     const established = (report?.Router?.Connections ?? []).filter(
       ({ State }) => State === 'established',
     );
     const neighbours = established.slice(0, MAX_PROBED).flatMap(({ Address, Outbound }) => {
       const remote = parseEndpoint(Address);
       if (remote === null) return [];
-      // The source port of an inbound connection is ephemeral.
-      const port = Outbound ? remote.port : ownPort;
+      // For an inbound connection the remote port is ephemeral, so assume that the neighbour
+      // listens on the same port as this router.
+      const port = Outbound ? remote.port : localPort;
       return [{ address: formatEndpoint({ ip: remote.ip, port }), isDialable: Outbound }];
     });
-    return { neighbours, port: report?.Router?.Port ?? ownPort };
+    return { neighbours, port: report?.Router?.Port ?? localPort };
   }
 }
 
 interface Blocker {
   /** The reason why the new router cannot replace the running one. */
   readonly reason: string;
-  /** How long to keep retrying. */
+  /** How long to keep retrying before the handover is aborted. */
   readonly limitMs: number;
 }
 
 /**
- * Probes the neighbours, and returns the problem that blocks the take-over, or null.
+ * Probes the neighbours. Returns the problem that blocks the handover, or null if there is none.
  * @param accepted The addresses that have already accepted a probe. This function adds to the set.
  */
 async function probeNeighbours(
   neighbours: readonly Neighbour[],
   accepted: Set<string>,
-  call: TakeOverDeps['probe'],
+  probe: TakeOverDeps['probe'],
 ): Promise<Blocker | null> {
   const open = neighbours.filter(({ address }) => !accepted.has(address));
   let refusal: Blocker | null = null;
-  let silence: Blocker | null = null;
+  let timeout: Blocker | null = null;
   const ask = async ({ address, isDialable }: Neighbour): Promise<void> => {
-    const answer = await call(address);
-    const faultOf = (why: string, limitMs: number): Blocker => ({
+    const result = await probe(address);
+    const toBlocker = (why: string, limitMs: number): Blocker => ({
       reason: `cannot connect to ${address}: ${why}`,
       limitMs,
     });
-    if (answer.type === 'accepted') accepted.add(address);
-    else if (answer.type === 'refused') refusal = faultOf(answer.reason, REFUSED_LIMIT_MS);
-    else if (isDialable) silence = faultOf('no response', SILENT_LIMIT_MS);
+    if (result.type === 'accepted') accepted.add(address);
+    else if (result.type === 'refused') refusal = toBlocker(result.reason, REFUSED_LIMIT_MS);
+    else if (isDialable) timeout = toBlocker('no response', SILENT_LIMIT_MS);
   };
   await Promise.all(open.map(ask));
-  // A single silent neighbour may simply be down, so silence only counts if no neighbour
-  // accepted.
-  const isCutOff = !neighbours.some(({ address }) => accepted.has(address));
-  return refusal ?? (isCutOff ? silence : null);
+  // A neighbour that does not respond may simply be down. Timeouts only block the handover if no
+  // neighbour accepted a probe.
+  const isIsolated = !neighbours.some(({ address }) => accepted.has(address));
+  return refusal ?? (isIsolated ? timeout : null);
 }
 
 /**
- * Requests the hand-over. Returns false if the connection is refused, for example because the old
- * router is already stopping.
+ * Asks the running router to hand over. Returns false if the connection is refused, for example
+ * because the running router is already stopping.
  */
 async function requestHandOver(running: RouterClient): Promise<boolean> {
   try {

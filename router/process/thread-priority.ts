@@ -8,12 +8,16 @@ import type { Logger } from '../../core/log.js';
 import { setAutogroupNice, setThreadNice } from '../../sys/scheduling.js';
 
 /**
- * This nice value gives the control thread three times the scheduler weight of a data plane thread.
+ * The nice value of the control thread. It gives that thread three times the scheduler weight of a
+ * data plane thread.
  */
 const CONTROL_NICE = -15;
 const SESSION_NICE = -10;
 
-/** Raises the priorities. Without CAP_SYS_NICE, they are left unchanged. */
+/**
+ * Raises the scheduling priority of the control thread and of the router process. This has no
+ * effect without CAP_SYS_NICE.
+ */
 export function raiseControlThreadPriority(log: Logger): void {
   for (const code of [setThreadNice(CONTROL_NICE), setAutogroupNice(SESSION_NICE)]) {
     if (code !== null) log.debug('failed to raise the priority of the control thread', { code });

@@ -5,7 +5,7 @@ import { Reporter, type ReporterContext, type ReportSources } from './reporter.j
 
 export interface Reporting extends Feature {
   readonly reporter: Reporter;
-  /** Resolves the name of a host, pod or other workload, or an address. */
+  /** Looks up an endpoint by IP address, or by the name of a host, pod or other workload. */
   findEndpoint(name: string): Promise<ResolvedEndpoint>;
 }
 

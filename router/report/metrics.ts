@@ -27,7 +27,7 @@ export interface ProcessStats {
 
 interface Scrape {
   readonly report: Report;
-  readonly own: Partial<ReportExtras>;
+  readonly extras: Partial<ReportExtras>;
   readonly process: ProcessStats;
 }
 
@@ -78,7 +78,7 @@ const PROCESS: readonly MetricFamily<Scrape>[] = [
 const DAEMON: readonly MetricFamily<Scrape>[] = [
   gauge(
     'weave_build_info',
-    'Build information. The value is always 1, and the version is a label.',
+    'Build information, with the router version as a label. The value is always 1.',
     ({ report }) => samplesByLabel('version', { [report.Version]: 1 }),
   ),
   gauge(
@@ -89,10 +89,12 @@ const DAEMON: readonly MetricFamily<Scrape>[] = [
   gauge(
     'weave_warnings',
     'Number of active warnings shown by weave status.',
-    ({ own }) => own.Warnings?.length ?? 0,
+    ({ extras }) => extras.Warnings?.length ?? 0,
   ),
-  counter('weave_api_rejections_total', 'Rejected API requests, by reason.', ({ own }) =>
-    samplesByLabel('reason', own.ApiRejections),
+  counter(
+    'weave_api_rejections_total',
+    'Number of rejected API requests, by reason.',
+    ({ extras }) => samplesByLabel('reason', extras.ApiRejections),
   ),
 ];
 
@@ -107,10 +109,10 @@ export function routerMetrics(
   process: ProcessStats,
   featureMetrics: readonly MetricFamily<Report>[] = [],
 ): Promise<string> {
-  const own: Partial<ReportExtras> = report.WeaveNet ?? {};
+  const extras: Partial<ReportExtras> = report.WeaveNet ?? {};
   const families = featureMetrics.map(
     ([kind, name, help, read]): MetricFamily<Scrape> => [kind, name, help, () => read(report)],
   );
-  const scrape = { report, own, process };
+  const scrape = { report, extras, process };
   return renderMetrics([...FAMILIES, ...families], scrape);
 }

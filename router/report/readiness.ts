@@ -32,13 +32,14 @@ export interface ReadinessDeps {
 }
 
 /**
- * A data plane loop counts as hung after this time. Each loop normally runs at least once a second.
+ * A data plane thread is considered hung if its loop has not run for this long. Each loop normally
+ * runs at least once a second.
  */
 export const MAX_LOOP_AGE_MS = 10_000;
 
 /**
- * Errors that mean a peer is running but has different password settings, so that this host is
- * isolated.
+ * Connection errors caused by a network password mismatch. They show that the peer is running but
+ * that this host cannot join it.
  */
 const PASSWORD_MISMATCH: ReadonlySet<FaultCode> = new Set([
   ...(['wrong-password', 'password-only-ours', 'password-only-theirs'] as const),
@@ -77,19 +78,20 @@ export class Readiness {
   }
 
   async ready(): Promise<HealthProbeResult> {
-    const own = this.checkLocal();
-    if (!own.ok) return own;
+    const local = this.checkLocal();
+    if (!local.ok) return local;
     const conflict = this.#deps.addressFault();
     if (conflict !== null) return { ok: false, text: conflict };
     const { name, peers, connections } = this.#deps.mesh();
-    const carried = connections.filter(({ state }) => state === 'established').length;
-    if (carried > 0) {
-      const connections = carried === 1 ? '1 connection' : `${carried} connections`;
+    const establishedCount = connections.filter(({ state }) => state === 'established').length;
+    if (establishedCount > 0) {
+      const connections =
+        establishedCount === 1 ? '1 connection' : `${establishedCount} connections`;
       return { ok: true, text: `ok: receiving heartbeats over ${connections}` };
     }
     const others = peers.filter((peer) => peer.name !== name).length;
-    const undecided = connections.filter(({ state }) => IN_PROGRESS.has(state)).length;
-    if (others + undecided > 0) {
+    const pendingCount = connections.filter(({ state }) => IN_PROGRESS.has(state)).length;
+    if (others + pendingCount > 0) {
       return { ok: false, text: 'no heartbeat has been received over the data path from any peer' };
     }
     const refusal = findExclusionReason({ connections });

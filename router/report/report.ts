@@ -1,7 +1,7 @@
 /**
  * Builds the report, from which the status output, templates and metrics are generated. The keys
  * and their order match Weave Net 2, and all new keys are under `WeaveNet`. Strings from peers are
- * sanitised with `printable`, because the report is shown in terminals.
+ * sanitised with `escapeUnprintable`, because the report is shown in terminals.
  * Source: docs/reference/http-api.md 7 (connection states), 8.
  */
 import type { ReportSection } from '../../api/feature.js';
@@ -59,7 +59,7 @@ export function buildReport(input: ReportInput): Report {
   };
 }
 
-/** Combines one part of all sections into a single object. */
+/** Merges the given field of every feature's report section into a single object. */
 function merged<Part extends keyof ReportSection>(
   { sections = [] }: ReportInput,
   part: Part,
@@ -146,14 +146,14 @@ function unicastRoutes(mesh: MeshStatus): readonly { Dest: string; Via: string }
     Dest: formatPeerName(route.dest),
     Via: formatPeerName(route.via),
   }));
-  const own = formatPeerName(mesh.name);
-  if (routes.some((route) => route.Dest === own)) return routes;
-  return [{ Dest: own, Via: formatPeerName(UNKNOWN_PEER) }, ...routes];
+  const localName = formatPeerName(mesh.name);
+  if (routes.some((route) => route.Dest === localName)) return routes;
+  return [{ Dest: localName, Via: formatPeerName(UNKNOWN_PEER) }, ...routes];
 }
 
 /**
- * Returns the broadcast routes. Formatted names are cached, because the hub of a star of n peers
- * lists about n² next hops.
+ * Returns the broadcast routes. Formatted peer names are cached, because in a star topology of n
+ * peers the hub lists about n² next hops.
  */
 function broadcastRoutes(mesh: MeshStatus): ReportRouter['BroadcastRoutes'] {
   const texts = new Map<PeerName, string>();
@@ -188,13 +188,13 @@ function connectionInfo(connection: ConnectionStatus, password: boolean): string
   switch (state) {
     case 'established':
     case 'pending': {
-      const word = isDataEncrypted(connection) ? 'encrypted' : 'unencrypted';
+      const label = isDataEncrypted(connection) ? 'encrypted' : 'unencrypted';
       const peer = connection.peer;
       const who =
         peer === null ? '' : `${formatPeerName(peer.name)}(${escapeUnprintable(peer.nickname)})`;
-      const seal = password ? `${word.padEnd(11)} ` : '';
+      const encryptionColumn = password ? `${label.padEnd(11)} ` : '';
       const fault = errorText === '' ? '' : ` (${errorText})`;
-      return `${seal}${(connection.overlay ?? 'none').padEnd(6)} ${who}${fault}`;
+      return `${encryptionColumn}${(connection.overlay ?? 'none').padEnd(6)} ${who}${fault}`;
     }
     case 'connecting':
       return '';
@@ -210,8 +210,8 @@ function connectionInfo(connection: ConnectionStatus, password: boolean): string
 
 /**
  * Returns whether a connection's data traffic is encrypted. In trusted subnets, data can be
- * unencrypted even though the control connection is encrypted. The overlay reports this once it
- * knows the MTU. Until then, the state of the control connection is used.
+ * unencrypted even though the control connection is encrypted. The transport only reports its
+ * encryption once it knows the MTU, so the state of the control connection is used until then.
  */
 function isDataEncrypted(connection: ConnectionStatus): boolean {
   const { encrypted, mtu } = connection.attributes;

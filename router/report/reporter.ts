@@ -44,14 +44,15 @@ export class Reporter {
   readonly #sources: ReportSources;
   readonly #measureProcess = measureProcess();
   /**
-   * Builds the report. Concurrent callers share one result, which limits the load that local users
-   * can cause.
+   * Builds the report. Concurrent calls share a single result, so that local users cannot overload
+   * the router with requests.
    */
   readonly report = singleFlight(() => this.#makeReport());
   /** Returns the metrics in the Prometheus text format, version 0.0.4. */
   readonly metrics = singleFlight(() => this.#makeMetrics());
   /**
-   * Returns the metrics from a short-lived cache, for the listener that is exposed to the network.
+   * Returns the metrics from a short-lived cache. The metrics listener uses this because remote
+   * clients can reach it.
    */
   readonly publicMetrics: () => Promise<string>;
   /** The `/readyz` and `/livez` health probes. */
@@ -82,7 +83,8 @@ export class Reporter {
   async #makeReport(): Promise<Report> {
     const { config, version, env } = this.#context;
     const { features, dataPlane, api } = this.#sources;
-    // Both start in the same tick, so that they share one call of `dataPlane.status`.
+    // Start the health review and the feature reports in the same tick, so that they share a single
+    // `dataPlane.status` call.
     const [{ status, mesh }, sections] = await Promise.all([
       this.#review(),
       Promise.all(features.map(async (feature) => feature.report?.() ?? {})),

@@ -72,16 +72,16 @@ function statusRoutes(reporter: ReportControl): Route[] {
       method: 'GET',
       path: ApiPath.status,
       handle: async (_request, reply) =>
-        sendText(reply, statusCode(), frontPage(await reporter.report())),
+        sendText(reply, statusCode(), mainView(await reporter.report())),
     },
-    ...pages.map(
+    ...views.map(
       ([name, render]): Route => ({
         method: 'GET',
         path: fillPath(ApiPath.statusPage, name),
         handle: async (_request, reply) => {
-          const page = render(await reporter.report());
-          if (page === null) return sendText(reply, 404, `${name} is disabled\n`);
-          return sendText(reply, statusCode(), page);
+          const view = render(await reporter.report());
+          if (view === null) return sendText(reply, 404, `${name} is disabled\n`);
+          return sendText(reply, statusCode(), view);
         },
       }),
     ),
@@ -94,8 +94,8 @@ function statusRoutes(reporter: ReportControl): Route[] {
 }
 
 /**
- * Memoises a renderer per report, so that concurrent requests that share a report render it only
- * once.
+ * Wraps a renderer so that it runs only once per report object, even if several requests share that
+ * report.
  */
 function memoisePerReport<Text>(render: (report: Report) => Text): (report: Report) => Text {
   const texts = new WeakMap<Report, { readonly text: Text }>();
@@ -107,8 +107,8 @@ function memoisePerReport<Text>(render: (report: Report) => Text): (report: Repo
 }
 
 const jsonOf = memoisePerReport((report) => reportJson(report, 4));
-const frontPage = memoisePerReport(renderStatus);
-const pages = [...statusViews].map(([name, render]) => [name, memoisePerReport(render)] as const);
+const mainView = memoisePerReport(renderStatus);
+const views = [...statusViews].map(([name, render]) => [name, memoisePerReport(render)] as const);
 
 /**
  * Serves the report as JSON if the Accept header is exactly `application/json`. Otherwise a
@@ -133,7 +133,10 @@ export interface EndpointSources {
 
 type FindEndpoint = (name: string) => Promise<ResolvedEndpoint>;
 
-/** Returns a function that resolves the name of a host, pod or other workload, or an address. */
+/**
+ * Returns a function that looks up an endpoint by IP address, or by the name of a host, pod or
+ * other workload.
+ */
 export function endpointFinder(sources: EndpointSources): FindEndpoint {
   return async (name) => {
     const [report, attachments] = await Promise.all([sources.report(), sources.attachments()]);

@@ -26,13 +26,13 @@ import { multicastRows } from '../../multicast/index.js';
  * service is disabled.
  */
 export const statusViews: ReadonlyMap<string, (report: Report) => string | null> = new Map([
-  ['targets', targetsPage],
-  ['connections', connectionsPage],
-  ['peers', peersPage],
-  ['members', membersPage],
-  ['multicast', multicastPage],
-  ['dns', dnsPage],
-  ['ipam', ipamPage],
+  ['targets', renderTargets],
+  ['connections', renderConnections],
+  ['peers', renderPeers],
+  ['members', renderMembers],
+  ['multicast', renderMulticast],
+  ['dns', renderDns],
+  ['ipam', renderIpam],
 ]);
 
 const listOf = <T>(list: NullableList<T>): readonly T[] => list ?? [];
@@ -173,8 +173,8 @@ function ipamBlock(ipam: ReportIpam, report: Report): string[] {
 }
 
 /**
- * Returns the IPAM status line. If the report has no summary, the line is derived as in Weave Net
- * 2, treating peers in the topology as reachable.
+ * Returns the IPAM status line. If the report contains no IPAM summary, the line is computed with
+ * the Weave Net 2 logic, which treats every peer in the topology as reachable.
  */
 function ipamStatus(ipam: ReportIpam, report: Report): string {
   const own = report.WeaveNet?.Ipam?.Summary;
@@ -215,7 +215,7 @@ function pluginBlock(plugin: NonNullable<Report['Plugin']>): string[] {
   ];
 }
 
-function targetsPage(report: Report): string {
+function renderTargets(report: Report): string {
   return lines(listOf(report.Router.Targets));
 }
 
@@ -225,13 +225,13 @@ const MAX_RELAYED_ROWS = 20;
 const arrow = (outbound: boolean): string => (outbound ? '->' : '<-');
 
 /**
- * Returns the width of the address column. The minimum is 21, as in Weave Net 2, which fits any
- * IPv4 address and port.
+ * Returns the width of the address column. As in Weave Net 2, the minimum is 21 characters, which
+ * is enough for any IPv4 address and port.
  */
 const addressColumnWidth = (connections: readonly { readonly Address: string }[]): number =>
   connections.reduce((width, { Address }) => Math.max(width, Address.length), 21);
 
-function connectionsPage(report: Report): string {
+function renderConnections(report: Report): string {
   const connections = listOf(report.Router.Connections);
   const width = addressColumnWidth(connections);
   const rows = connections.map((connection, index) => {
@@ -244,9 +244,9 @@ function connectionsPage(report: Report): string {
     const start = `${arrow(connection.Outbound)} ${address.padEnd(width)} ${state.padEnd(11)}`;
     // `WeaveNet.Connections` has the same order as `Router.Connections`.
     const extra = report.WeaveNet?.Connections[index];
-    const fault = extra?.FastdpFault ?? null;
+    const fastdpReason = extra?.FastdpFault ?? null;
     const measured = roundTripText(extra?.RoundTrip ?? null);
-    const end = `${measured}${fault === null ? '' : ` (no fastdp: ${fault})`}`;
+    const end = `${measured}${fastdpReason === null ? '' : ` (no fastdp: ${fastdpReason})`}`;
     return `${start} ${info} ${attributes}${end}`;
   });
   return lines([...rows, ...relayedRows(report)]);
@@ -281,7 +281,7 @@ function roundTripText(roundTrip: ReportRoundTrip | null): string {
   return ` rtt=${ms === null ? 'unknown' : `${ms}ms`} loss=${loss}%`;
 }
 
-function peersPage(report: Report): string {
+function renderPeers(report: Report): string {
   const peers = listOf(report.Router.Peers);
   const width = Math.max(
     ...peers.map(({ Connections }) => addressColumnWidth(listOf(Connections))),
@@ -298,7 +298,7 @@ function peersPage(report: Report): string {
 }
 
 /** Lists the members, with this host first and removed hosts last. */
-function membersPage({ Router: router, WeaveNet: extras }: Report): string | null {
+function renderMembers({ Router: router, WeaveNet: extras }: Report): string | null {
   const members = extras?.Members ?? null;
   if (members === null) return null;
   const nicknames = new Map(
@@ -327,7 +327,8 @@ function membersPage({ Router: router, WeaveNet: extras }: Report): string | nul
       return line(host, host.Peer === router.Name ? 'this host' : text);
     }),
     ...members.Removed.map((host) => {
-      // The peer name is in use again, by the readmitted host or by its replacement.
+      // If a current member has the same peer name, the removed host was readmitted or replaced,
+      // and only its old key was removed.
       const isBack = members.Hosts.some(({ Peer }) => Peer === host.Peer);
       return line(host, `${isBack ? 'former key, ' : ''}removed by ${who(host.RemovedBy)}`);
     }),
@@ -335,10 +336,10 @@ function membersPage({ Router: router, WeaveNet: extras }: Report): string | nul
 }
 
 /**
- * Lists each multicast group with its local senders and its receivers, then the hosts that receive
- * all groups.
+ * Renders each multicast group with its local senders and its receivers. Hosts that receive all
+ * groups are listed last.
  */
-function multicastPage({ WeaveNet: extras }: Report): string {
+function renderMulticast({ WeaveNet: extras }: Report): string {
   return lines(
     multicastRows(extras?.Multicast).flatMap(({ group, from, to }) => [
       ...from.map((sender, index) => `${(index === 0 ? group : '').padEnd(16)} from  ${sender}`),
@@ -347,7 +348,7 @@ function multicastPage({ WeaveNet: extras }: Report): string {
   );
 }
 
-function dnsPage(report: Report): string | null {
+function renderDns(report: Report): string | null {
   const dns = report.DNS;
   if (dns == null) return null;
   const rows = liveEntries(dns).map((entry) => {
@@ -362,7 +363,7 @@ function dnsPage(report: Report): string | null {
 }
 
 /** Lists each peer that owns address ranges, with the local peer first. */
-function ipamPage(report: Report): string | null {
+function renderIpam(report: Report): string | null {
   const ipam = report.IPAM;
   if (ipam == null) return null;
   const owners = new Map<string, { size: number; nickname: string; known: boolean }>();

@@ -1,9 +1,10 @@
 /**
- * Checks all state files before any of them is loaded. Files written by a newer version are left
- * untouched.
+ * Checks all state files before any of them is loaded. Files written by a newer router version are
+ * left untouched.
  *
- * Anything but a regular file, such as a pipe or a device, could block the process or exhaust its
- * memory. Container engines also create a directory when a mounted file is missing.
+ * State files must be regular files. Reading a pipe or a device could block the process or exhaust
+ * its memory. A path can also be a directory, which container engines create if a bind-mounted file
+ * is missing.
  */
 import { closeSync, lstatSync, openSync, readSync, statSync } from 'node:fs';
 import { StateFile } from '../../api/host-resources.js';
@@ -15,7 +16,7 @@ import type { Logger } from '../../core/log.js';
 /** The maximum file size, about ten times the state of a network with 10,000 hosts. */
 const MAX_BYTES = 256 * 1024 * 1024;
 
-/** Matches the schema version, which both snapshot and journal files have in their first line. */
+/** Matches the schema version in the first line of a snapshot or journal file. */
 const VERSION = /"schema":(\d+)/;
 const FIRST_BYTES = 64;
 

@@ -25,7 +25,9 @@ const ELEMENT_BYTES = 16;
 const BUCKET_BYTES = 16;
 const FLAG = { branch: 1, leaf: 2, meta: 4 } as const;
 const BUCKET_ELEMENT = 1;
-/** The maximum tree depth. A valid tree this deep would exceed the file size limit. */
+/**
+ * The maximum B+tree depth. A valid database with a deeper tree would exceed the file size limit.
+ */
 const MAX_DEPTH = 16;
 const MIN_PAGE_BYTES = 1024;
 const MAX_PAGE_BYTES = 65_536;
@@ -133,8 +135,8 @@ class BoltReader {
 }
 
 /**
- * Returns the newest valid meta record. BoltDB keeps two, so that one survives a power loss during
- * a write.
+ * Returns the newest valid meta record. BoltDB keeps two meta records, so that at least one
+ * survives a power loss during a write.
  */
 function newestMeta(file: Uint8Array): Meta {
   const first = readMeta(file, 0);
@@ -177,5 +179,8 @@ function fnv1a(bytes: Uint8Array): bigint {
 const viewOf = (bytes: Uint8Array): DataView =>
   new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 
-/** Converts a page number. Precision is lost only for values that fail the range checks anyway. */
+/**
+ * Converts a 64-bit page number to a JavaScript number. Values large enough to lose precision fail
+ * the later range checks anyway.
+ */
 const toIndex = (value: bigint): number => Number(value);

@@ -17,7 +17,10 @@ import {
 import { readBoltBucket } from './bolt.js';
 
 const BUCKET = 'top';
-/** The supported major version. All minor versions are compatible. */
+/**
+ * The supported major version of the Weave Net 2 database format. All minor versions are
+ * compatible.
+ */
 const VERSION = 1;
 
 export interface LegacyRouterState {

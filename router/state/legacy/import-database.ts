@@ -57,9 +57,9 @@ export async function importLegacyDatabase(
     return;
   }
   const addresses = await importAddresses(state, { dbPrefix, universe }, { random, log });
-  // Unless peers are configured, this start uses the imported targets. The empty `exposures`
-  // list means that the host gets no overlay address automatically, even after a reboot. Addresses
-  // on an existing bridge are adopted (host/routes/exposures.ts).
+  // The router dials the imported targets unless other peers are configured. Storing an empty
+  // `exposures` list prevents the host from getting an automatic overlay address, as in Weave Net
+  // 2. Addresses on an existing bridge are still adopted (host/routes/exposures.ts).
   store.update({
     peerName: peer,
     targets: [...state.targets],

@@ -161,7 +161,7 @@ e2e(
     assert.equal(await wrong.ended, 1);
     assert.match(
       logOf(wrong),
-      /take-over aborted, and the current router keeps running: cannot connect to/,
+      /handover aborted, and the current router keeps running: cannot connect to/,
     );
     assert.equal(node.readiness('wrong'), 'the router is starting');
     assert.ok(old.running());

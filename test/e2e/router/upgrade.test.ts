@@ -101,7 +101,7 @@ e2e('--take-over is aborted if the new router has the wrong password or port', [
     const log = readFileSync(wrong.logPath, 'utf8');
     assert.match(
       log,
-      /code=trial-failed error="take-over aborted, and the current router keeps running: /,
+      /code=trial-failed error="handover aborted, and the current router keeps running: /,
     );
     assert.match(log, reason);
     assert.ok(right?.running());
