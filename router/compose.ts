@@ -14,6 +14,7 @@
  *   6. Background  Start background work, such as DHCP and assigning the host's overlay address.
  *
  * Features stop in the reverse order of their registration, even after a failed start. A feature
+ * whose parts start in different steps registers each part with `context.shutdown` itself.
  */
 import { resolve } from 'node:path';
 import type { Feature } from '../api/feature.js';

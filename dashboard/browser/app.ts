@@ -259,7 +259,7 @@ function showDetails(index: number): void {
     ['Path', path && `${path.overlay}, ${path.encrypted ? '' : 'not '}encrypted${size}`],
     ['Connections', hostsText(linkCount)],
     ['Addresses in use', addressesInUse === null ? null : String(addressesInUse)],
-    ['Workloads', names.join(', ') || 'none with a name'],
+    ['Workloads', names.join(', ') || 'no named workloads'],
   ];
   updateChildren(details, [
     htmlElement('h2', {}, host.nickname),

@@ -255,7 +255,8 @@ export class ForeignChains {
     await nft.apply(netns.host, acceptRulesScript(chain, jumps, wanted, lastGuard(rules)));
     this.#applied.set(chain.key, { text, fingerprint: read() });
     if (applied === undefined || isSame) {
-      const added = 'chain drops packets by default; added accept rules for workloads';
+      const added =
+        'added accept rules for workload traffic to a firewall chain that drops packets by default';
       log.info(added, { chain: chain.key });
     }
     return true;

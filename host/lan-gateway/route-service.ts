@@ -135,9 +135,9 @@ export class LanRouteService {
     const problem =
       action === 'remove'
         ? others.length === store.state.routes.length &&
-          `this host does not offer a route to ${name}`
+          `this host does not advertise a route to ${name}`
         : others.length >= MAX_OFFERS
-          ? `a host can offer routes to at most ${MAX_OFFERS} networks`
+          ? `a host can advertise routes to at most ${MAX_OFFERS} networks`
           : this.#offerProblem(network);
     if (problem) throw new RequestError('route-refused', `${problem}; nothing was changed`, 409);
     store.update({ routes: action === 'add' ? [...others, name] : others });
@@ -235,7 +235,7 @@ export class LanRouteService {
     const stored = store.state.routes.filter(canParse(parseNetwork));
     const problems = stored.map((text) => this.#offerProblem(parseNetwork(text)));
     const warnings = problems.flatMap((problem, at) =>
-      problem ? `not offering a route to ${stored[at]}: ${problem}` : [],
+      problem ? `not advertising a route to ${stored[at]}: ${problem}` : [],
     );
     env.health.set('offered networks', warnings);
     return stored.filter((_, at) => problems[at] === null);

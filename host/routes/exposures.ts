@@ -235,7 +235,10 @@ export class ExposureManager {
     try {
       await netns.announce(netns.host, bridge.name);
     } catch (error) {
-      log.warn('failed to announce exposed address', { address: key, error: errorText(error) });
+      log.warn("failed to send a gratuitous ARP for this host's overlay address", {
+        address: key,
+        error: errorText(error),
+      });
     }
   }
 
@@ -289,7 +292,7 @@ export class ExposureManager {
   repairAddresses(bridge: LinkState, check: AddressCheck): number {
     const restored = this.#restoreMissing(bridge, check);
     const text =
-      'exposed address was removed from the bridge; restoring it (use "weave hide" to remove it)';
+      'an overlay address of this host was removed from the bridge; restoring it (use "weave hide" to remove it)';
     for (const cidr of restored) this.#deps.env.log.warn(text, { cidr, bridge: bridge.name });
     return restored.length;
   }

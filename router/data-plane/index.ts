@@ -158,7 +158,7 @@ async function startOverlay(
   };
   const starting = SleeveOverlay.start(options, { log, openAfter: prepareHost });
   const onFault = (running: number, reason: string): void => {
-    const text = `only ${running} of ${count} forwarding lanes are running, so throughput may be lower: ${reason}`;
+    const text = `only ${running} of ${count} additional data plane threads are running, so throughput may be lower: ${reason}`;
     health.set('lanes', `${text}; fix the cause and restart the router, or set --lanes`);
   };
   const lanes =
@@ -174,7 +174,7 @@ function openSteering({ shutdown, env }: DataPlaneContext): QueueSteering | null
     shutdown.add('lane steering', () => steering.close());
     return steering;
   } catch (error) {
-    env.log.info('forwarding lanes are unavailable; using a single thread', {
+    env.log.info('cannot start additional data plane threads; using a single thread', {
       reason: errorText(error),
     });
     return null;
@@ -218,7 +218,7 @@ async function startKernelForwarding(
   network.repairKernelPort = () => overlay.repair();
   network.onKernelPortLost = () => {
     dataPlane.leaveKernel();
-    overlay.abandon('its device was deleted');
+    overlay.abandon('the VXLAN device was deleted');
   };
   return kernel;
 }

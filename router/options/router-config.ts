@@ -294,7 +294,7 @@ function loadConfig(
     warnings.push('--trusted-subnets has no effect without a password');
   }
   const given = describeGiven(settings, peers);
-  const parts = toArguments(settings);
+  const args = toArguments(settings);
   const options = Object.freeze({ ...values, password: '' });
   const loaded = Object.freeze({
     config,
@@ -303,7 +303,7 @@ function loadConfig(
     warnings,
     overrideWarnings,
     given,
-    args: parts,
+    args,
     options,
   });
   return { loaded, errors };

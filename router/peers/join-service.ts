@@ -211,7 +211,7 @@ export class JoinService {
         return;
       }
       this.#refused++;
-      const text = 'rejected a join request';
+      const text = 'rejected a request to join the network with a token';
       this.#log.info('refused', text, { remoteAddr }, clock.nowMs());
     };
   }

@@ -40,7 +40,7 @@ export function assertNameNotLost(
   if (configuredName === null || lost?.name !== formatPeerName(configuredName)) return;
   throw new WeaveError(
     'name-taken',
-    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.nameOwner}. Remove the option to let this host choose its own name. If this host permanently replaces that host, run 'weave reset --force' and start again`,
+    `the peer name ${lost.name}, set by the "name" option, belongs to the host ${lost.holder}. Remove the option to let this host choose its own name. If this host permanently replaces that host, run 'weave reset --force' and start again`,
   );
 }
 
@@ -50,6 +50,6 @@ export function peerNameChangeWarning(
   wallMs: number,
 ): string | null {
   if (nameConflict === null || wallMs - nameConflict.atMs > SHOWN_MS) return null;
-  const { name, nameOwner, atMs } = nameConflict;
+  const { name, holder: nameOwner, atMs } = nameConflict;
   return `this host had the same peer name (${name}) as ${nameOwner}, probably because its disk was cloned; at ${new Date(atMs).toISOString().slice(0, 16).replace('T', ' ')} UTC it switched to the name ${peerName} and to new addresses`;
 }

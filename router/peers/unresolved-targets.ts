@@ -156,7 +156,7 @@ export class UnresolvedTargets {
     const now = ips.join(' ');
     if (before === undefined || before === now) return false;
     const fields = { target: text, before, now };
-    this.#deps.log.info('the IP address of a target has changed', fields);
+    this.#deps.log.info('a peer hostname now resolves to a different IP address', fields);
     return true;
   }
 

@@ -168,7 +168,10 @@ export class TakeOver {
       const { neighbours, port } = await this.#peeringOf(running);
       const fault =
         neighbours.length > 0 && port !== this.#options.port
-          ? { reason: `the other hosts connect to port ${port}`, limitMs: REFUSED_LIMIT_MS }
+          ? {
+              reason: `the port cannot be changed, because the other hosts connect to port ${port}`,
+              limitMs: REFUSED_LIMIT_MS,
+            }
           : ((await probeNeighbours(neighbours, accepted, probe)) ??
             (neighbours.length > 0 ? await probeNeighbours(given, accepted, probe) : null));
       if (fault === null || this.#lock.tryAcquire()) return;

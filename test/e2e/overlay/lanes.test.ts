@@ -154,7 +154,7 @@ e2e(
     await waitLanes([h1, h2], 1);
     assert.match(
       await h2.weaveOk('status'),
-      /1 of 2 forwarding lanes are running, .*6805: address already in use/,
+      /1 of 2 additional data plane threads are running, .*6805: address already in use/,
     );
     const streams = await startStreams(plugWorkload(h1, 1), plugWorkload(h2, 2));
     const plane = async () => (await h2.report()).WeaveNet?.DataPlane;
@@ -182,7 +182,7 @@ e2e("the main data plane takes over all flows when a lane's thread dies", TOOLS,
   await streams.moved();
   assert.match(
     await h2.weaveOk('status'),
-    /0 of 2 forwarding lanes are running, .* an additional data plane thread has stopped/,
+    /0 of 2 additional data plane threads are running, .* an additional data plane thread has stopped/,
   );
   assert.equal(await h2.stopRouter(), 0);
   await h2.startRouter({ ...withLanes(2), peers: [h1.address] });

@@ -89,7 +89,7 @@ e2eOnBothPaths(
     );
     assert.match(
       await h2.weaveOk('status'),
-      /not offering a route to 192.168.1.0\/24: this host has no route/,
+      /not advertising a route to 192.168.1.0\/24: this host has no route/,
     );
     lab.ip(h2.netns, ['link set lan up']);
     await print(app, printer);
