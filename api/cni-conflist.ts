@@ -4,9 +4,15 @@
  * Source: CNI specification 1.0.0 section 1; docs/reference/kubernetes.md 2.
  */
 export const CONFLIST_FILE = '10-weave.conflist';
-/** Name of the conflist while the router cannot serve pods. Runtimes ignore this extension. */
+/**
+ * File name of the CNI conflist while the router cannot serve pods. Container runtimes ignore files
+ * with this extension.
+ */
 export const SUSPENDED_CONFLIST_FILE = `${CONFLIST_FILE}.suspended`;
-/** Config file written by Weave Net before 1.9. Runtimes use the first file in name order. */
+/**
+ * CNI config file written by Weave Net before 1.9. It would take precedence over the conflist,
+ * because container runtimes use the first file in name order.
+ */
 export const LEGACY_CNI_CONFIG_FILE = '10-weave.conf';
 export const PLUGIN_NAMES = ['weave-net', 'weave-ipam'] as const;
 /**
@@ -25,8 +31,8 @@ export const LIBC_DIRECTORY = 'weave-c';
 
 export function buildConflist(options: { readonly hairpin: boolean }): string {
   const list = {
-    // This is the newest version that portmap supports on Ubuntu 22.04 and Debian 11. With a newer
-    // one, every pod would fail to start.
+    // 0.4.0 is the newest CNI version that portmap supports on Ubuntu 22.04 and Debian 11. With a
+    // newer version, every pod would fail to start.
     cniVersion: '0.4.0',
     name: 'weave',
     plugins: [

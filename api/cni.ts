@@ -6,7 +6,7 @@
 import { postEndpoint } from '../core/json-endpoint.js';
 
 export const CniEndpoints = {
-  /** Runs any CNI verb. The verb is in the request, and a CNI error is in the reply. */
+  /** Runs a CNI command such as ADD or DEL. CNI errors are returned in the body of the reply. */
   run: postEndpoint<CniRequest, CniReply>('/cni'),
 };
 
@@ -130,9 +130,9 @@ export const cniAttachmentId = (network: string, containerId: string, ifName: st
 
 /** Splits a CNI attachment ID into its parts. Returns null for any other kind of ID. */
 export function parseCniAttachmentId(
-  ident: string,
+  attachmentId: string,
 ): { readonly network: string; readonly containerId: string; readonly ifName: string } | null {
-  const [, network, containerId, ifName] = /^cni:([^:]+):([^:]+):([^:]+)$/.exec(ident) ?? [];
+  const [, network, containerId, ifName] = /^cni:([^:]+):([^:]+):([^:]+)$/.exec(attachmentId) ?? [];
   if (network === undefined || containerId === undefined || ifName === undefined) return null;
   return { network, containerId, ifName };
 }

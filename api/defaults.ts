@@ -10,7 +10,10 @@ export const DEFAULT_SOCKET_PATH = '/run/weave/weave.sock';
 /** Listen address for network policy metrics, the same as in Weave Net 2. */
 export const DEFAULT_NPC_METRICS_ADDRESS = ':6781';
 
-/** Spool directory of the CNI plugin. The router reads `cni` in its state directory. */
+/**
+ * Directory in which the CNI plugin queues DEL requests while the router is down. The router reads
+ * them from the `cni` subdirectory of its state directory.
+ */
 export const DEFAULT_CNI_SPOOL = '/var/lib/weave/cni';
 
 /** Root-only file in which `npm start` and `weave join` store the network password. */

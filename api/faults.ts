@@ -11,7 +11,8 @@ import type { ReportConnection, ReportExtras } from './report.js';
 
 /**
  * Whether this host has never joined a network, has lost contact with its network, or is connected.
- * Advice depends on this, because a host that switches networks loses its addresses.
+ * The suggested fix depends on this state, because a host that switches networks loses its
+ * addresses.
  */
 export type MembershipState = 'new' | 'cut off' | 'connected';
 
@@ -21,7 +22,7 @@ export type MembershipState = 'new' | 'cut off' | 'connected';
  * @param host The affected host, or another subject such as a sysctl key.
  * @param number The host's port, or another relevant number such as an MTU.
  */
-type FixBuilder = (host: string, number: number, standing: MembershipState) => string;
+type FixBuilder = (host: string, number: number, membership: MembershipState) => string;
 
 export interface FaultDescription {
   /** Description of the fault, without a trailing full stop. */
@@ -30,21 +31,21 @@ export interface FaultDescription {
 }
 
 /**
- * Suggests rejoining a host. The advice is conditional because the host may have been removed on
- * purpose.
+ * Suggests adding a remote host to the network again. The advice starts with "if", because the host
+ * may have been removed on purpose.
  */
 const rejoinRemoteHost: FixBuilder = (host) =>
   `if ${host} belongs to this network, run 'weave join-token' on this host; then run 'weave stop' and the printed command on ${host}`;
 
 /** Suggests how to resolve a password mismatch, for example after one host was reinstalled. */
-const mergeNetworks: FixBuilder = (host, port, standing) =>
+const mergeNetworks: FixBuilder = (host, port, membership) =>
   ({
     new:
       `run 'weave join-token' on ${host}; then run 'weave stop' and the printed command on this host. ` +
       `If ${host} runs Weave Net 2, run 'weave stop' and 'weave launch --password=PASSWORD ${host}' here instead`,
     'cut off': `run 'weave join-token' on the host whose network you want to keep (this host or ${host}); then run 'weave stop' and the printed command on the other host`,
-    connected: `${rejoinRemoteHost(host, port, standing)}. If it runs Weave Net 2, launch it with this network's password instead`,
-  })[standing];
+    connected: `${rejoinRemoteHost(host, port, membership)}. If it runs Weave Net 2, launch it with this network's password instead`,
+  })[membership];
 
 const rejoinThisHost: FixBuilder = () =>
   "run 'weave join-token' on another host; then run 'weave stop' and the printed command on this host";
@@ -84,7 +85,7 @@ const FAULTS = {
     text: 'no router is running there',
     // A host that was reset or reinstalled is indistinguishable from one whose router is stopped.
     fix: () =>
-      "run 'weave launch' on that host, or if it was reset or reinstalled, the command that 'weave join-token' prints here",
+      "run 'weave launch' on that host; if it was reset or reinstalled, run 'weave join-token' here and the printed command there",
   },
   'tcp-etimedout': {
     text: 'connection timed out',
@@ -112,8 +113,8 @@ const FAULTS = {
     fix: () => 'send fewer, larger packets, or spread the traffic across several workloads',
   },
   'multicast-copies': {
-    text: 'copies were dropped for hosts that receive all multicast groups',
-    fix: () => "run 'weave status multicast' to see which hosts, and why",
+    text: 'frame copies addressed to hosts that receive all multicast groups were dropped',
+    fix: () => "run 'weave status multicast' to see which hosts receive all groups, and why",
   },
   'other-program': {
     text: 'another program is using the Weave port on that host',
@@ -140,7 +141,7 @@ const FAULTS = {
   },
   'addresses-first': {
     text: 'traffic is held until the address conflict check completes',
-    fix: () => "if this takes long, run 'weave ipam check' to see what is pending",
+    fix: () => "if this takes a long time, run 'weave ipam check' to see what is pending",
   },
   'wrong-password': { text: 'the peer has a different password', fix: mergeNetworks },
   'password-only-theirs': {
@@ -177,7 +178,7 @@ const FAULTS = {
     text: 'the two hosts have no protocol version in common',
     fix: () => 'launch both hosts with the same --min-protocol-version, or omit the option',
   },
-  'connected-to-self': { text: 'the peer address points back to this host', fix: checkRoute },
+  'connected-to-self': { text: 'the peer address belongs to this host', fix: checkRoute },
 } as const satisfies Readonly<Record<string, FaultDescription>>;
 
 export type FaultCode = keyof typeof FAULTS;
@@ -186,7 +187,7 @@ export const FAULT_CODES = Object.keys(FAULTS) as readonly FaultCode[];
 /** Suggested fixes for IPAM faults. The allocator supplies the descriptions itself. */
 const ADDRESS_FIXES = {
   'no-owners': () =>
-    'start the missing hosts, or if there are fewer, launch with --ipalloc-init consensus=NUMBER',
+    'start the missing hosts, or if the network has fewer hosts than expected, launch with --ipalloc-init consensus=NUMBER',
   'not-told': () =>
     "run 'weave connect HOST', where HOST owns addresses or takes part in the IPAM consensus",
   'cut-off': () =>
@@ -204,7 +205,7 @@ const ADDRESS_FIXES = {
 
 export type AddressFaultCode = keyof typeof ADDRESS_FIXES;
 
-/** Returns the suggested fix for an IPAM fault. A null code means that no action is needed. */
+/** Returns the suggested fix for an IPAM fault, or null if `code` is null (no action is needed). */
 export const suggestIpamFix = (code: AddressFaultCode | null, subject: string): string | null =>
   code && ADDRESS_FIXES[code](subject);
 
@@ -223,8 +224,14 @@ export function toFaultCode(error: string | null | undefined): FaultCode | null 
 
 export const describeFault = (code: FaultCode): FaultDescription => FAULTS[code];
 
-/** Codes that mean that the whole network rejects this host, which explains any other fault. */
-const REFUSALS: readonly string[] = ['removed', 'new-password'] satisfies FaultCode[];
+/**
+ * Error codes that indicate that the whole network rejects this host. Such a rejection is the cause
+ * of any other connection fault.
+ */
+const NETWORK_REJECTION_CODES: readonly string[] = [
+  'removed',
+  'new-password',
+] satisfies FaultCode[];
 
 /**
  * Explains why the network rejects this host. Returns null if any connection is established, or if
@@ -234,13 +241,17 @@ export function explainNetworkRejection(
   connections: readonly { readonly state: string; readonly code: string | null }[],
 ): { readonly fault: string; readonly fix: string } | null {
   if (connections.some(({ state }) => state === 'established')) return null;
-  const code = connections.find((one) => REFUSALS.includes(one.code ?? ''))?.code as FaultCode;
+  const code = connections.find((one) => NETWORK_REJECTION_CODES.includes(one.code ?? ''))
+    ?.code as FaultCode;
   if (code === undefined) return null;
   return { fault: FAULTS[code].text, fix: FAULTS[code].fix('', 0, 'cut off') };
 }
 
-/** Codes that explain a pending connection. Without one, a blocked UDP port is assumed. */
-const WHILE_PENDING: ReadonlySet<string | null> = new Set<FaultCode>([
+/**
+ * Error codes that explain why a connection is still pending. If a pending connection has none of
+ * these codes, its UDP port is assumed to be blocked.
+ */
+const PENDING_REASON_CODES: ReadonlySet<string | null> = new Set<FaultCode>([
   'addresses-first',
   'data-path-lost',
 ]);
@@ -252,13 +263,13 @@ const WHILE_PENDING: ReadonlySet<string | null> = new Set<FaultCode>([
 export function explainConnectionFault(
   { Address, State, Info, Outbound }: ReportConnection,
   extra: ReportExtras['Connections'][number] | undefined,
-  standing: MembershipState,
+  membership: MembershipState,
 ): { readonly fault: string; readonly fix: string | null } {
   const error = extra?.ErrorCode ?? null;
-  const peerMissedUpdate = standing === 'connected' && error === 'new-password';
+  const peerMissedUpdate = membership === 'connected' && error === 'new-password';
   const code = peerMissedUpdate
     ? 'missed-password'
-    : State === 'pending' && !WHILE_PENDING.has(error)
+    : State === 'pending' && !PENDING_REASON_CODES.has(error)
       ? 'no-datagrams'
       : toFaultCode(error);
   if (code === null) return { fault: Info.trim() || State, fix: null };
@@ -272,11 +283,14 @@ export function explainConnectionFault(
   const orForget = `; if that host no longer exists, run ${forget(host, port)} here`;
   return {
     fault: `${text}${reason === null ? '' : ` (${reason})`}`,
-    fix: `${fix(host, port, standing)}${isUnknown ? orForget : ''}`,
+    fix: `${fix(host, port, membership)}${isUnknown ? orForget : ''}`,
   };
 }
 
-/** Reports whether the remote host has not responded yet, which suggests a firewall. */
+/**
+ * Reports whether the remote host has not responded yet, which suggests that a firewall is blocking
+ * the connection.
+ */
 export function isPeerUnresponsive(
   { State }: ReportConnection,
   extra: ReportExtras['Connections'][number] | undefined,
@@ -286,7 +300,10 @@ export function isPeerUnresponsive(
   return State !== 'established' && (State === 'pending' || isUnanswered);
 }
 
-/** Reports whether a connection works but its fastdp heartbeats do not arrive. */
+/**
+ * Reports whether a connection is established but receives no heartbeats over fastdp (the kernel
+ * fast path).
+ */
 export function isFastdpHeartbeatMissing(
   { State }: ReportConnection,
   extra: ReportExtras['Connections'][number] | undefined,

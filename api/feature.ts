@@ -14,7 +14,9 @@ export interface Feature {
   readonly routes?: readonly Route[];
   /** Returns the feature's part of `GET /report`. */
   report?(): ReportSection | Promise<ReportSection>;
-  /** The Prometheus metrics of the feature. Each scrape passes them one complete report. */
+  /**
+   * The feature's Prometheus metrics. On each scrape, their values are read from a single report.
+   */
   readonly metrics?: readonly MetricFamily<Report>[];
   /**
    * Stops the feature. Features stop in the reverse order of their creation. This is also called
@@ -27,10 +29,10 @@ export interface Feature {
 export interface ReportSection {
   /** Top-level keys of the report, which Weave Net 2 defined. */
   readonly legacy?: Partial<Pick<Report, 'IPAM' | 'DNS' | 'Proxy' | 'Plugin'>>;
-  /** Keys below `WeaveNet`. */
+  /** Keys in the `WeaveNet` section of the report. */
   readonly extras?: Partial<ReportExtras>;
-  /** Event counts by stable name. They are merged into `WeaveNet.Counters`. */
+  /** Event counters, keyed by name. They are merged into `WeaveNet.Counters`. */
   readonly counters?: Readonly<Record<string, number>>;
-  /** Debugging data by name. It is merged into `Router.OverlayDiagnostics.sleeve`. */
+  /** Debugging data, keyed by name. It is merged into `Router.OverlayDiagnostics.sleeve`. */
   readonly diagnostics?: Readonly<Record<string, unknown>>;
 }

@@ -10,7 +10,7 @@ import { targetHost } from '../core/target-address.js';
 import type { Report } from './report.js';
 import { type AttachmentView, EXPOSED_TARGET } from './workloads.js';
 
-/** Resolves the name of a host, pod or other workload, or an address. */
+/** API endpoint that resolves a host name, pod name, workload name or IP address. */
 export const ENDPOINT_LOOKUP = getEndpoint<ResolvedEndpoint, 'name'>('/endpoint', {
   query: ['name'],
 });
@@ -28,7 +28,8 @@ export interface ResolvedEndpoint {
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 export const SHORT_ID_CHARS = 12;
 /**
- * Matches a container ID prefix. Docker itself also accepts shorter prefixes if they are unique.
+ * Matches a container ID prefix of at least four digits. Docker also accepts shorter prefixes if
+ * they are unique.
  */
 const ID_PREFIX = /^[0-9a-f]{4,64}$/;
 
@@ -46,7 +47,8 @@ export function workloadDisplayName(item: AttachmentView): string {
 }
 
 /**
- * Returns all attachments of a workload. A container on several networks has one per interface.
+ * Returns all attachments of a workload. A container on several networks has one attachment per
+ * interface.
  * @param nameOrId The attach target, a container or pod name, or a container ID prefix.
  */
 export function findAttachments(
@@ -77,12 +79,12 @@ export interface EndpointLookupState {
  * Resolves a name, trying hosts, overlay addresses, pods and other workloads in that order.
  * @throws {RequestError} `endpoint-unknown` if nothing matches, or if several hosts match.
  */
-export function findEndpoint(nameOrId: string, known: EndpointLookupState): ResolvedEndpoint {
-  const { report, attachments } = known;
+export function findEndpoint(nameOrId: string, state: EndpointLookupState): ResolvedEndpoint {
+  const { report, attachments } = state;
   const found =
     findHost(nameOrId, report) ??
     findByAddress(nameOrId, report, attachments) ??
-    findPod(nameOrId, known) ??
+    findPod(nameOrId, state) ??
     findWorkload(nameOrId, report, attachments);
   if (found !== null) return found;
   throw new RequestError(
@@ -94,7 +96,7 @@ export function findEndpoint(nameOrId: string, known: EndpointLookupState): Reso
 
 function findHost(
   nameOrId: string,
-  { Router: router, WeaveNet: own }: Report,
+  { Router: router, WeaveNet: extras }: Report,
 ): ResolvedEndpoint | null {
   const peers = router.Peers ?? [];
   const named = peers.filter(
@@ -104,10 +106,10 @@ function findHost(
     const names = named.map(({ Name }) => Name).join(', ');
     throw new RequestError('endpoint-unknown', `several hosts are named "${nameOrId}": ${names}`);
   }
-  const behind = own?.Connections.find(
+  const connectionAtAddress = extras?.Connections.find(
     ({ Address }) => targetHost(Address) === targetHost(nameOrId),
   );
-  const peer = named[0]?.Name ?? behind?.Peer ?? null;
+  const peer = named[0]?.Name ?? connectionAtAddress?.Peer ?? null;
   return peer === null ? null : { label: hostLabel(peer, { Router: router }), address: null, peer };
 }
 

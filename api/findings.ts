@@ -34,13 +34,15 @@ export const skippedFinding = finding('unknown');
 
 /** Values to substitute into an entry of the fault table. */
 interface FaultDetails {
-  /** Text to prepend to the fault description. `after` is appended. */
+  /** Text to prepend to the fault description. The `after` field holds text to append. */
   readonly before?: string;
   readonly after?: string;
-  /** `host` and the following fields are passed to the fault's `fix` function. */
+  /**
+   * The affected host. It is passed to the fault's `fix` function, along with the next two fields.
+   */
   readonly host?: string;
   readonly number?: number;
-  readonly standing?: MembershipState;
+  readonly membership?: MembershipState;
 }
 
 /** Builds a finding, including its suggested fix, from an entry of the fault table. */
@@ -48,18 +50,18 @@ export function findingFromFaultCode(
   state: Finding['state'],
   about: string,
   code: FaultCode,
-  { before = '', after = '', host = '', number = 0, standing = 'new' }: FaultDetails = {},
+  { before = '', after = '', host = '', number = 0, membership = 'new' }: FaultDetails = {},
 ): Finding {
   const { text, fix } = describeFault(code);
-  return { about, state, text: `${before}${text}${after}`, fix: fix(host, number, standing) };
+  return { about, state, text: `${before}${text}${after}`, fix: fix(host, number, membership) };
 }
 
 /** Prefix of `Finding.about` for findings about a connection to another host. */
 export const CONNECTION_SUBJECT_PREFIX = 'to ';
 
 /** Returns why the whole network rejects this host, or null if it does not. */
-export function findNetworkRejection({ Router: router, WeaveNet: own }: Report) {
-  const extras = own?.Connections ?? [];
+export function findNetworkRejection({ Router: router, WeaveNet: extrasSection }: Report) {
+  const extras = extrasSection?.Connections ?? [];
   return explainNetworkRejection(
     (router.Connections ?? []).map(({ State: state }, index) => ({
       state,
@@ -68,7 +70,10 @@ export function findNetworkRejection({ Router: router, WeaveNet: own }: Report) 
   );
 }
 
-/** Reports whether this host is cut off from all other hosts, which explains most other faults. */
+/**
+ * Reports whether this host is cut off from all other hosts. If so, most other faults are only
+ * symptoms.
+ */
 export function isHostIsolated(report: Report): boolean {
   const [, ...others] = assessHostHealth(report);
   const areAllFaulty = others.length > 0 && others.every(({ level }) => level === 'fault');
@@ -76,13 +81,17 @@ export function isHostIsolated(report: Report): boolean {
 }
 
 /**
- * Returns one finding that summarises the healthy hosts, and one for each unhealthy host.
- * @param refusals Findings about this host's firewall. They replace the generic finding for a
- *   connection that they explain.
+ * Returns one finding that summarises the healthy hosts, and one finding for each unhealthy host.
+ * @param firewallDrops Findings about packets that this host's firewall drops. If such a finding
+ *   explains a failed connection, it replaces the generic finding for that connection.
  */
-export function connectionFindings(report: Report, refusals: readonly Finding[] = []): Finding[] {
-  const refusal = findNetworkRejection(report);
-  if (refusal !== null) return [{ ...faultFinding('hosts', refusal.fault), fix: refusal.fix }];
+export function connectionFindings(
+  report: Report,
+  firewallDrops: readonly Finding[] = [],
+): Finding[] {
+  const rejection = findNetworkRejection(report);
+  if (rejection !== null)
+    return [{ ...faultFinding('hosts', rejection.fault), fix: rejection.fix }];
   const [, ...others] = assessHostHealth(report);
   if (others.length === 0) {
     return [okFinding('hosts', "no other hosts yet; run 'weave join-token' to add one")];
@@ -107,7 +116,7 @@ export function connectionFindings(report: Report, refusals: readonly Finding[] 
         ];
       if (level === 'ok') return [];
       const address = report.Router.Connections?.[connection ?? -1]?.Address ?? '';
-      const causes = refusals.filter(
+      const causes = firewallDrops.filter(
         ({ about }) => about === `${CONNECTION_SUBJECT_PREFIX}${targetHost(address)}`,
       );
       return causes.length > 0
@@ -126,11 +135,11 @@ export const ipamFindings = (
   });
 
 /**
- * Returns a warning for each workload whose multicast traffic is being dropped, naming its busiest
- * group.
+ * Returns a warning for each workload whose multicast traffic is being dropped. The warning names
+ * the group to which the workload sends the most frames.
  */
-export function multicastFindings({ WeaveNet: own }: Report): Finding[] {
-  const streams = (own?.Multicast?.Groups ?? [])
+export function multicastFindings({ WeaveNet: extrasSection }: Report): Finding[] {
+  const streams = (extrasSection?.Multicast?.Groups ?? [])
     .flatMap(({ Group: group, Senders }) => Senders.map((sender) => ({ group, ...sender })))
     .sort((a, b) => b.FramesPerSecond - a.FramesPerSecond);
   const busiest = new Map(streams.toReversed().map((stream) => [stream.Workload, stream]));

@@ -21,7 +21,10 @@ export const HOST_STATES = [
   'lossy',
   /** The first connection attempt is still in progress. */
   'connecting',
-  /** The host's router is not running. This is not a fault within an hour of a clean shutdown. */
+  /**
+   * The host's router is not running. After a clean shutdown, this only counts as a fault once an
+   * hour has passed.
+   */
   'stopped',
   'unreachable',
 ] as const;
@@ -55,7 +58,10 @@ type Extra = ReportExtras['Connections'][number];
 
 /** Minimum probe loss at which a connection is reported as lossy. */
 const LOSS_PERCENT = 5;
-/** Minimum number of lost probes. Fewer losses could be a single outage of a few seconds. */
+/**
+ * Minimum number of lost probes for a connection to be reported as lossy. Fewer losses could be
+ * caused by a single short outage.
+ */
 const MIN_LOST = 4;
 const MIN_PROBES = 10;
 /**
@@ -74,10 +80,10 @@ const ok = (state: HostState): Assessment => ({ state, level: 'ok', fault: '', f
  * targets that have never responded.
  */
 export function assessHostHealth(report: Report): HostHealth[] {
-  const { Router: router, WeaveNet: own } = report;
+  const { Router: router, WeaveNet: weaveNet } = report;
   const connections = new Connections(report);
   // After a restart, the nicknames of offline hosts are only available from the member list.
-  const known = new Map(own?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
+  const known = new Map(weaveNet?.Members?.Hosts.map(({ Peer, NickName }) => [Peer, NickName]));
   const routes = new Map((router.UnicastRoutes ?? []).map(({ Dest, Via }) => [Dest, Via]));
   const assess = (name: string, nickname: string, absentSeconds: number | null): HostHealth => {
     const connection = connections.to(name);
@@ -98,7 +104,7 @@ export function assessHostHealth(report: Report): HostHealth[] {
     ...peers.map(({ Name, NickName }) => assess(Name, NickName, null)),
     // Unreachable peers disappear from the topology immediately, but IPAM still lists them as range
     // owners.
-    ...(own?.Ipam?.Owners ?? [])
+    ...(weaveNet?.Ipam?.Owners ?? [])
       .filter(({ Peer, Reachable }) => !Reachable && !present.has(Peer))
       .map(({ Peer, NickName, UnreachableSeconds, Stopped }) => {
         const host = assess(Peer, NickName, UnreachableSeconds);
@@ -143,10 +149,13 @@ function assessUnreachable(direct: Assessment | null, seconds: number | null): A
   return { ...direct, fault: `unreachable${since}: ${direct.fault}` };
 }
 
-export function getMembershipState({ Router: router, WeaveNet: own }: Report): MembershipState {
+export function getMembershipState({
+  Router: router,
+  WeaveNet: weaveNet,
+}: Report): MembershipState {
   if (router.Connections?.some(({ State }) => State === 'established')) return 'connected';
-  const members = own?.Members?.Hosts.filter(({ HasLeft }) => !HasLeft);
-  return (members ?? own?.Ipam?.Owners ?? []).length > 1 ? 'cut off' : 'new';
+  const members = weaveNet?.Members?.Hosts.filter(({ HasLeft }) => !HasLeft);
+  return (members ?? weaveNet?.Ipam?.Owners ?? []).length > 1 ? 'cut off' : 'new';
 }
 
 /** Indexes and classifies the connections in a report. */
@@ -154,16 +163,16 @@ class Connections {
   readonly #connections: readonly ReportConnection[];
   readonly #extras: readonly Extra[];
   readonly #hasPassword: boolean;
-  readonly #standing: MembershipState;
+  readonly #membership: MembershipState;
   readonly #byPeer = new Map<string, number>();
 
   constructor(report: Report) {
-    const { Router: router, WeaveNet: own } = report;
+    const { Router: router, WeaveNet: weaveNet } = report;
     this.#connections = router.Connections ?? [];
     this.#hasPassword = router.Encryption;
     // `WeaveNet.Connections` has the same order as `Router.Connections`.
-    this.#extras = own?.Connections ?? [];
-    this.#standing = getMembershipState(report);
+    this.#extras = weaveNet?.Connections ?? [];
+    this.#membership = getMembershipState(report);
     for (const [index, { Peer }] of this.#extras.entries()) {
       if (Peer === null || Peer === undefined) continue;
       // Prefer the established connection. A peer may also have failed attempts at other addresses.
@@ -194,15 +203,15 @@ class Connections {
     if (connection.State === 'established')
       return assessEstablished(connection, extra, this.#hasPassword);
     if (connection.State === 'stopped') {
-      // An inbound attempt from the host shows that it is running again, even if the attempt
-      // failed.
-      const call = this.#connections.findIndex(
+      // An inbound connection attempt from the host, even a failed one, shows that its router is
+      // running again.
+      const inboundIndex = this.#connections.findIndex(
         ({ Outbound, Address }) =>
           !Outbound && targetHost(Address) === targetHost(connection.Address),
       );
-      return call < 0 ? ok('stopped') : this.assess(call);
+      return inboundIndex < 0 ? ok('stopped') : this.assess(inboundIndex);
     }
-    const { fault, fix } = explainConnectionFault(connection, extra, this.#standing);
+    const { fault, fix } = explainConnectionFault(connection, extra, this.#membership);
     if (connection.State === 'connecting' || connection.State === 'waiting') {
       return { state: 'connecting', level: 'warning', fault: 'not connected yet', fix: null };
     }
@@ -217,7 +226,8 @@ class Connections {
   assessUnknownTargets(hosts: ReadonlySet<string | null>): HostHealth[] {
     return this.#connections.flatMap(({ Outbound, Address }, connection) => {
       const { Peer: name = null, NickName = '', ErrorCode } = this.#extras[connection] ?? {};
-      // Hosts often share one peer list, so the list may include this host.
+      // Ignore a target that is this host itself. Administrators often give all hosts the same peer
+      // list.
       if (name === null && ErrorCode === 'connected-to-self') return [];
       if (!Outbound || this.isRemoved(connection) || (name !== null && hosts.has(name))) return [];
       return [{ name, nickname: NickName || Address, connection, ...this.assess(connection) }];
@@ -238,8 +248,8 @@ function assessEstablished(
   } = extra?.RoundTrip ?? {};
   const degraded = (state: 'lossy' | 'slow', measurement: string): Assessment => {
     const { text, fix } = describeFault(state);
-    const remedy = fix(targetHost(Address), 0, 'connected');
-    return { state, level: 'warning', fault: `${measurement} ${text}`, fix: remedy };
+    const suggestedFix = fix(targetHost(Address), 0, 'connected');
+    return { state, level: 'warning', fault: `${measurement} ${text}`, fix: suggestedFix };
   };
   const isCertain = probes >= MIN_PROBES && Math.round((probes * loss) / 100) >= MIN_LOST;
   if (isCertain && loss >= LOSS_PERCENT) return degraded('lossy', `${loss} %`);
@@ -248,9 +258,9 @@ function assessEstablished(
 }
 
 /**
- * Reports whether a connection's traffic is unencrypted, as it is between trusted subnets. The
- * overlay only reports this once it knows the MTU. Until then, a network with a password is assumed
- * to be encrypted.
+ * Reports whether a connection's traffic is unencrypted, for example between trusted subnets. The
+ * transport (sleeve or fastdp) only reports its encryption state once it knows the MTU. Until then,
+ * the connection is assumed to be encrypted if the network has a password.
  */
 export const isUnencryptedConnection = (
   attributes: ReportConnection['Attrs'],

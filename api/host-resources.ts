@@ -66,18 +66,20 @@ export const StateFile = {
 } as const;
 
 /**
- * Directory that holds copies of the state files for a dry run. See router/process/dry-run.ts.
+ * Directory that holds copies of the state files during a dry run of the router. See
+ * router/process/dry-run.ts.
  */
 export const DRY_RUN_DIRECTORY = 'rehearsal';
 
 export interface FaultRecord {
   /** The router's PID and start time. */
   readonly process: string;
-  /** The reason for the router's exit. It only applies once that process is gone. */
+  /** The reason why the router exited. It is only valid once the process in `process` has ended. */
   readonly fault: string;
 }
 
 /**
- * Database files of Weave Net 2, on plain hosts and Kubernetes nodes. They also use `--db-prefix`.
+ * Names of the Weave Net 2 database files on standalone hosts and on Kubernetes nodes. Each path is
+ * `--db-prefix` followed by the name.
  */
 export const LEGACY_DATABASE_FILES = ['data.db', '-netdata.db'] as const;

@@ -24,7 +24,7 @@ export interface JoinTokenReply {
 /** Maximum token lifetime: one year. */
 export const MAX_TOKEN_SECONDS = 366 * 86_400;
 
-/** The only `weaver` options that a joining host accepts from the router that admits it. */
+/** The only `weaver` options that a joining host accepts from the router that issued the token. */
 export const SHARED_OPTIONS = [
   'port',
   'ipalloc-range',

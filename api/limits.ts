@@ -11,8 +11,9 @@ export const MAX_PEERS_PER_REQUEST = 1000;
 /** Maximum length of a workload reference (a namespace, path, PID or container). */
 export const MAX_TARGET_CHARS = 4096;
 /**
- * Maximum number of requests per listener that may block waiting for an address. This is below the
- * listener's connection limit (core/io/listen.ts), so that status requests still get through.
+ * Maximum number of requests per listener that may block while waiting for an IP address. The value
+ * is below the listener's connection limit (core/io/listen.ts), so that status requests still get
+ * through.
  */
 export const MAX_WAITING_REQUESTS = 192;
 
@@ -27,7 +28,7 @@ export const CHANGE_TIMEOUT_MS = 60_000;
 export const CNI_TIMEOUT_MS = 100_000;
 
 /**
- * How long rendered metrics are cached. Rendering takes tens of milliseconds, and any client that
- * can reach the node, including a pod, may scrape them.
+ * How long the rendered metrics are cached. Rendering takes tens of milliseconds, and any client
+ * that can reach the node (including a pod) can request it.
  */
 export const METRICS_CACHE_TTL_MS = 1000;

@@ -5,11 +5,13 @@
 import { postEndpoint } from '../core/json-endpoint.js';
 
 export const CHANGE_MEMBERS = postEndpoint<ChangeMembersRequest, ChangeMembersReply>('/members', {
-  disabledMessage: 'this network has no password, so hosts cannot be excluded from it',
+  disabledMessage: 'hosts cannot be removed from this network because it has no password',
 });
 
 export interface ChangeMembersRequest {
-  /** Peer names of the hosts to remove. If empty, only the password changes. */
+  /**
+   * Peer names of the hosts to remove. If the list is empty, only the network password is rotated.
+   */
   readonly remove: readonly string[];
   /** Previously removed hosts to readmit. */
   readonly back?: readonly string[] | undefined;
@@ -19,7 +21,10 @@ export interface ChangeMembersRequest {
 export interface ChangeMembersReply {
   /** Number of members after the change, including this host. */
   readonly members: number;
-  /** Names of the offline members, which receive the new password when they reconnect. */
+  /**
+   * Names of the members that are offline. They receive the new network password when they
+   * reconnect.
+   */
   readonly awaited: readonly string[];
   /** Number of addresses reclaimed from the removed hosts. */
   readonly addresses: number;

@@ -59,7 +59,8 @@ export interface OverviewProblem {
 
 export interface OverviewHost {
   /**
-   * The peer name, or null if no router has responded yet. `nickname` is then the target address.
+   * The peer name, or null if no router has responded yet. In that case, `nickname` holds the
+   * address being dialled.
    */
   readonly name: string | null;
   readonly nickname: string;
@@ -78,7 +79,7 @@ export interface OverviewHost {
   readonly uptimeSeconds: number | null;
   /** Number of IPAM addresses allocated on the host, or null if unknown. */
   readonly addressesInUse: number | null;
-  /** Number of hosts that this host is directly connected to. */
+  /** Number of direct connections between this host and other hosts. */
   readonly linkCount: number;
   /** The local router's connection to the host, or null if none is established. */
   readonly path: OverviewPath | null;
@@ -89,7 +90,7 @@ export interface OverviewPath {
   readonly underlay: string;
   readonly overlay: string | null;
   readonly encrypted: boolean;
-  /** The overlay MTU, or null if it is not known yet. */
+  /** The MTU of the connection's transport (sleeve or fastdp), or null if it is not known yet. */
   readonly mtu: number | null;
   readonly milliseconds: number | null;
   readonly lossPercent: number | null;
@@ -99,7 +100,7 @@ export interface OverviewPath {
 }
 
 export interface OverviewWorkload {
-  /** The workload's DNS name, or its attach target. */
+  /** The workload's DNS name, or the target given to `weave attach` if it has no DNS name. */
   readonly name: string;
   readonly address: string;
   readonly host: number | null;
@@ -150,7 +151,8 @@ export function decodeRoundTripTimes(base64: string): ReadonlyMap<string, number
  */
 export interface HostHistory {
   /**
-   * Worst health level in each minute. The RTT and loss values are also the worst in each minute.
+   * The worst health level in each minute. The RTT and loss arrays likewise hold the worst value in
+   * each minute.
    */
   readonly levels: readonly (HealthLevel | null)[];
   readonly milliseconds: readonly (number | null)[];
@@ -170,13 +172,13 @@ export interface OverviewFlow {
 }
 
 export interface OverviewGroup {
-  /** The group's IP address, or `every group`. */
+  /** The multicast group's IP address, or the text `every group`. */
   readonly group: string;
   /** Local workloads that send to the group, with their rates. */
   readonly from: readonly string[];
   /**
-   * Hosts that receive the group, annotated with the local listeners or with the reason why the
-   * host receives all groups.
+   * Hosts that receive the multicast group. The local host's entry names the listening workloads.
+   * If a host receives all groups, its entry gives the reason.
    */
   readonly to: readonly string[];
 }

@@ -2,7 +2,10 @@
 import { postEndpoint } from '../core/json-endpoint.js';
 
 export const PacketFilterEndpoints = {
-  /** This is a POST, and so restricted to root, because the router sends real probe packets. */
+  /**
+   * Sends probe packets through the firewall. Because real packets are sent, this is a POST
+   * endpoint, which only root may call.
+   */
   probe: postEndpoint<PacketFilterRequest, PacketFilterReply>('/packet-filter'),
 };
 
@@ -19,7 +22,10 @@ export interface ProbePacket {
 export interface FirewallDrop {
   /** Whether the firewall dropped the reply rather than the original packet. */
   readonly isReply: boolean;
-  /** The chain that dropped the packet, as `FAMILY TABLE CHAIN`, or null if it was not nftables. */
+  /**
+   * The nftables chain that dropped the packet, as `FAMILY TABLE CHAIN`. Null if something other
+   * than nftables dropped it.
+   */
   readonly chain: string | null;
   /** The matching rule in `nft` syntax, or null if the chain's default policy applied. */
   readonly rule: string | null;

@@ -4,7 +4,7 @@ import { getEndpoint, type QueryValues } from '../core/json-endpoint.js';
 const QUERY = ['peer', 'address', 'bytes'] as const;
 export type PingQuery = QueryValues<(typeof QUERY)[number]>;
 
-/** Sends one probe. The reply can take a second and a half. */
+/** API endpoint that sends one probe and waits up to 1.5 seconds for the reply. */
 export const PING = getEndpoint<PingReply, keyof PingQuery>('/ping', { query: QUERY });
 
 export const pingQuery = (target: PingTarget): PingQuery =>

@@ -1,4 +1,7 @@
-/** The endpoints of Kubernetes network policies, and the syntax of a port in their requests. */
+/**
+ * Defines the API endpoints for Kubernetes network policies, and parses the port argument of their
+ * requests.
+ */
 import { RequestError } from '../core/errors.js';
 import { getEndpoint } from '../core/json-endpoint.js';
 
@@ -6,7 +9,9 @@ export const POLICIES_DISABLED_MESSAGE =
   'Kubernetes network policies are not enabled on this router (see --expect-npc)';
 
 export const PolicyEndpoints = {
-  /** The data behind `weave status npc`. Clients print it without interpreting it. */
+  /**
+   * Returns the network policy status as JSON, for `weave status npc`. Clients print it unchanged.
+   */
   report: getEndpoint<unknown>('/npc/report', { disabledMessage: POLICIES_DISABLED_MESSAGE }),
   /**
    * Explains whether the policies allow a connection. `from` and `to` are pods (`namespace/name`),

@@ -32,8 +32,8 @@ export interface ReportConnection {
   readonly State: string;
   readonly Info: string;
   /**
-   * Overlay-specific attributes, including the overlay's `name`. Null until an overlay has been
-   * negotiated.
+   * Attributes of the connection's transport (sleeve or fastdp), including its `name`. Null until a
+   * transport has been negotiated.
    */
   readonly Attrs: Readonly<Record<string, string | number | boolean>> | null;
 }
@@ -129,11 +129,11 @@ export interface ReportDnsExtras {
   readonly Forwarded: number;
   readonly Drops: Readonly<Record<string, number>>;
   readonly UpstreamFailures: Readonly<Record<string, number>>;
-  /** Event counters of the name table, keyed by a stable name. */
+  /** Event counters of the DNS record table, keyed by event name. */
   readonly Events: Readonly<Record<string, number>>;
   /**
-   * Upper bounds of the latency histogram's buckets, in seconds. `DurationCounts` has an extra
-   * overflow bucket and is not cumulative.
+   * Upper bounds of the latency histogram's buckets, in seconds. `DurationCounts` holds the
+   * non-cumulative count of each bucket, followed by an overflow bucket.
    */
   readonly DurationBuckets: readonly number[];
   readonly DurationCounts: readonly number[];
@@ -185,7 +185,10 @@ export interface ReportIpamExtras {
   }[];
   /** Workloads that were renumbered in the last few minutes, as `NAME: ADDRESS -> ADDRESS`. */
   readonly Renumbered: readonly string[];
-  /** Why allocation is paused even though addresses are free, or null if it is not paused. */
+  /**
+   * The reason why allocation is paused despite free addresses, or null if allocation is not
+   * paused.
+   */
   readonly PausedReason: string | null;
   readonly RingEntries: number;
   readonly Saves: number;
@@ -212,15 +215,19 @@ export interface ReportPortSecurity {
 
 /** State of the Kubernetes pod network on this node. */
 export interface ReportPodNetwork {
-  /** `second` if the cluster has another primary network and pods opt in to Weave Net. */
+  /**
+   * `second` if Weave Net is a secondary network that pods opt in to, or `only` if it is the
+   * cluster's only pod network.
+   */
   readonly Role: 'only' | 'second';
   /** Number of local pods that have a Weave Net interface. */
   readonly Pods: number;
   /** Number of pods that have requested an interface and are still waiting for it. */
   readonly Waiting: number;
   /**
-   * The container runtime that reports pod starts, so that interfaces are added before containers
-   * run. Empty if there is none. Only used when Weave Net is a secondary network.
+   * Name of the container runtime that notifies the router of new pods, so that their interfaces
+   * are added before their containers start. Empty if no runtime does so. Only used when Weave Net
+   * is a secondary network.
    */
   readonly Runtime: string;
 }
@@ -239,15 +246,18 @@ export interface ReportRoundTrip {
   readonly Milliseconds: number | null;
   /** Percentage of recent probes that got no reply. */
   readonly LossPercent: number;
-  /** Number of probes that `LossPercent` is based on. They span at most five minutes. */
+  /**
+   * Number of probes from which `LossPercent` was calculated. All were sent within the last five
+   * minutes.
+   */
   readonly Probes: number;
   /** Number of probes sent since the connection was established. */
   readonly TotalProbes: number;
   readonly TotalLost: number;
   /**
-   * How the neighbour replies to probes. `datagram` means that its data plane replies. `control`
-   * means that a legacy peer replies over TCP, which inflates the RTT and only measures one-way
-   * loss.
+   * How the neighbour replies to probes. `datagram` means that the neighbour's data plane replies
+   * over UDP. `control` means that the neighbour is a legacy peer and replies over TCP. TCP replies
+   * inflate the RTT and reveal loss in only one direction.
    */
   readonly ReplyPath: 'datagram' | 'control';
 }
@@ -264,15 +274,19 @@ export interface ReportMembers {
     readonly NickName: string;
     readonly Fingerprint: string;
     /**
-     * Peer name of the host that issued the join token, or null if this member joined by password.
+     * Peer name of the host that issued this member's join token, or null if the member joined with
+     * the network password.
      */
     readonly AdmittedBy: string | null;
     /**
-     * When the member joined. Null unless it joined within the last day without a token from this
-     * host.
+     * The time at which the member joined. It is only set if the member joined within the last day
+     * and did not use a token issued by this host.
      */
     readonly NewSince: string | null;
-    /** Whether the member has left with `weave reset`. The next membership change drops it. */
+    /**
+     * Whether the member has left with `weave reset`. Such a member is removed from the list at the
+     * next membership change.
+     */
     readonly HasLeft: boolean;
   }[];
   /** The 256 most recently removed hosts. */
@@ -306,11 +320,14 @@ export interface ReportMulticast {
       readonly Copies: number;
       /** Number of copies sent to hosts that receive all groups but have not joined this one. */
       readonly FloodedCopies: number;
-      /** Number of copies for such hosts that were dropped by the rate limit. */
+      /**
+       * Number of copies that were addressed to hosts that receive all groups, but were dropped by
+       * the rate limit.
+       */
       readonly DroppedCopies: number;
       /**
-       * Number of this workload's multicast frames, across all groups, that exceeded its rate
-       * limit.
+       * Number of this workload's multicast frames that were dropped by its rate limit, across all
+       * groups.
        */
       readonly DroppedFrames: number;
     }[];
@@ -332,7 +349,10 @@ export interface ReportExtras {
     readonly Address: string;
     readonly Overlay: string | null;
     readonly OverlayReason: string | null;
-    /** Why fastdp is not in use. Null if it is in use, or if the connection carries no traffic. */
+    /**
+     * The reason why fastdp (the kernel fast path) is not in use. Null if fastdp is in use, or if
+     * the connection carries no traffic.
+     */
     readonly FastdpFault: string | null;
     readonly ErrorCode: string | null;
     readonly ProtocolVersion: number | null;
@@ -389,8 +409,8 @@ export interface ReportExtras {
      */
     readonly MacsNotLearnt: number;
     /**
-     * ARP requests and neighbour solicitations that were unicast to the address's owner instead of
-     * flooded.
+     * Number of ARP requests and neighbour solicitations that were unicast to the owner of the
+     * address rather than flooded.
      */
     readonly UnicastArpRequests: number;
     readonly MssClamped: number;
@@ -436,7 +456,10 @@ export interface ReportExtras {
   readonly OwnAddress?: {
     /** This host's overlay address, or null if it has none. */
     readonly Address: string | null;
-    /** Whether an address will be assigned automatically, possibly once a peer is reachable. */
+    /**
+     * Whether this host is waiting for an automatically assigned address. Assignment may require a
+     * reachable peer.
+     */
     readonly IsPending: boolean;
     /** Why no address can be assigned. Null if the host has an address or does not need one. */
     readonly Fault: string | null;
@@ -444,7 +467,10 @@ export interface ReportExtras {
   readonly Process: { readonly Pid: number };
 }
 
-/** The reply to `GET /report`. Disabled services are omitted from JSON and are nil in templates. */
+/**
+ * The reply to `GET /report`. The sections of disabled services are omitted from the JSON, and are
+ * nil in Go templates.
+ */
 export interface Report {
   readonly Ready: boolean;
   readonly Version: string;

@@ -11,8 +11,8 @@ export type ApiAddress =
       readonly host: string;
       readonly port: number;
       /**
-       * Whether this is the default address. It is only used if root or the current user owns the
-       * listener.
+       * Whether this is the default address rather than one that the user specified. Clients only
+       * use the default address if its listening socket belongs to root or the current user.
        */
       readonly isGuess?: true;
     };

@@ -1,6 +1,6 @@
 /**
- * Client for the router's HTTP API. Requests throw `RouterUnreachableError` if there is no response, and
- * `ApiResponseError` if the router returns an error.
+ * Client for the router's HTTP API. Requests throw `RouterUnreachableError` if there is no
+ * response, and `ApiResponseError` if the router returns an error.
  */
 
 import type { JsonEndpoint } from '../core/json-endpoint.js';
@@ -24,8 +24,8 @@ const DNS_DISABLED = 'DNS is disabled on this router (--no-dns)';
 export interface NameRecord {
   readonly container: string;
   /**
-   * A fully qualified name, or one relative to the router's domain. Null means the container's own
-   * name.
+   * The DNS name, either fully qualified or relative to the router's domain. If null, the
+   * container's name is used.
    */
   readonly name: string | null;
   readonly data:
@@ -40,7 +40,10 @@ export interface WaitOptions {
 
 const FOREVER: WaitOptions = { timeoutMs: null };
 
-/** Options that relax the checks that a peer is really gone. */
+/**
+ * Options that relax the router's checks that a peer is permanently gone before its addresses are
+ * reclaimed.
+ */
 export interface RemovePeerOptions {
   /** Whether to remove the peer even if too few hosts are reachable to confirm that it is down. */
   readonly force: boolean;
@@ -59,9 +62,9 @@ export class RouterClient {
   }
 
   /**
-   * Calls a JSON endpoint that is declared in this directory.
+   * Calls a JSON endpoint of the router's API and returns the parsed reply.
    * @param request The query parameters of a GET endpoint, or the body of a POST endpoint.
-   * @param wait Overrides the timeout of the endpoint.
+   * @param wait Overrides the endpoint's timeout.
    */
   async call<Request, Reply>(
     endpoint: JsonEndpoint<Request, Reply>,
@@ -86,8 +89,8 @@ export class RouterClient {
       // A router that is still starting returns an error whose body is the status text.
       if (error instanceof ApiResponseError) return isStatus(error.message);
       if (!(error instanceof RouterUnreachableError)) throw error;
-      // A timeout on the Unix socket means a slow router. A timeout on the TCP port could be any
-      // program.
+      // A timeout on the Unix socket indicates a slow router. A timeout on the TCP port proves
+      // nothing, because any program could be listening there.
       const isSocket = error.endpoints.some((endpoint) => endpoint.startsWith('/'));
       return error.reason === 'denied' || (error.reason === 'timeout' && isSocket);
     }
@@ -113,8 +116,8 @@ export class RouterClient {
   }
 
   /**
-   * Fetches the report. Integers above 2^53, such as `UID`, lose precision; `reportText` preserves
-   * them.
+   * Fetches the report. Integers above 2^53, such as `UID`, lose precision. Use `reportText` if
+   * exact values are needed.
    */
   async report(): Promise<Report> {
     return parseReply(await this.reportText()) as Report;
@@ -134,8 +137,8 @@ export class RouterClient {
   }
 
   /**
-   * Adds connection targets. With `replace`, all existing targets are dropped, even if `peers` is
-   * empty.
+   * Adds peers for the router to dial. With `replace`, all existing targets are removed first, even
+   * if `peers` is empty.
    */
   async connect(
     peers: readonly string[],
@@ -149,8 +152,8 @@ export class RouterClient {
   }
 
   /**
-   * Removes connection targets. Returns one line for each peer that was not a target. Weave Net 2
-   * returns an empty string.
+   * Stops the router from dialling the given peers. Returns one line for each peer that was not a
+   * connection target. A Weave Net 2 router always returns an empty string.
    */
   async forget(peers: readonly string[]): Promise<string> {
     return await this.#change({ method: 'POST', path: ApiPath.forget, form: peerPairs(peers) });
@@ -167,8 +170,8 @@ export class RouterClient {
   }
 
   /**
-   * Takes over the address ranges of a dead peer, and returns a line with the number of addresses.
-   * The router refuses if the peer may still be running.
+   * Takes over the address ranges of a dead peer. Returns a message that states how many addresses
+   * were reclaimed. The router rejects the request if the peer may still be running.
    */
   async removePeer(name: string, options: RemovePeerOptions): Promise<string> {
     const query: KeyValuePairs = [
@@ -225,33 +228,36 @@ export class RouterClient {
     await this.#call({ method: 'POST', path: ApiPath.stop });
   }
 
-  /** Asks the router to stop so that a new router process can take over. */
+  /** Asks the router to stop for a handover to a new router process. */
   async handOver(): Promise<void> {
     await this.#call({ method: 'POST', path: ApiPath.handOver });
   }
 
-  #get(path: string, absent?: string): Promise<string> {
-    return this.#call({ method: 'GET', path }, absent);
+  #get(path: string, unknownRouteMessage?: string): Promise<string> {
+    return this.#call({ method: 'GET', path }, unknownRouteMessage);
   }
 
-  #change(request: ApiRequest, absent?: string): Promise<string> {
-    return this.#call({ timeoutMs: CHANGE_TIMEOUT_MS, ...request }, absent);
+  #change(request: ApiRequest, unknownRouteMessage?: string): Promise<string> {
+    return this.#call({ timeoutMs: CHANGE_TIMEOUT_MS, ...request }, unknownRouteMessage);
   }
 
   /**
    * Sends a request and returns the response body.
-   * @param absent The error message to use if the router does not have this route.
+   * @param unknownRouteMessage The error message to use if the router does not have this route.
    */
   async #call(
     request: ApiRequest,
-    absent = `the running router does not support ${request.method} ${request.path}`,
+    unknownRouteMessage = `the running router does not support ${request.method} ${request.path}`,
   ): Promise<string> {
     const { status, body } = await this.#transport.send(request);
     if (status >= 200 && status < 300) return body;
     const text = body.trimEnd();
     const isUnknownRoute =
       status === ApiErrorStatus.absent && (text === '' || text.startsWith('404'));
-    throw new ApiResponseError(status, isUnknownRoute ? absent : text || `status ${status}`);
+    throw new ApiResponseError(
+      status,
+      isUnknownRoute ? unknownRouteMessage : text || `status ${status}`,
+    );
   }
 }
 

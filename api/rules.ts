@@ -35,8 +35,8 @@ export interface RuleReply {
   /** Names in the rule that do not currently resolve to an address. */
   readonly unknown: readonly string[];
   /**
-   * Clients whose open TCP connections to the target the change would break, as far as this host
-   * knows.
+   * Clients whose open TCP connections to the target would be cut off by the change. Only the
+   * connections that this host knows about are included.
    */
   readonly cutOff: readonly string[];
   /** Hosts to which the change restricts access. */
@@ -48,7 +48,10 @@ export interface ReportRules {
   readonly Rules: readonly string[];
   /** Hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   readonly Unenforced: readonly string[];
-  /** Traffic denied on this host in the last hour, newest first. Floods are only partly counted. */
+  /**
+   * Traffic denied on this host in the last hour, newest first. During a packet flood, not every
+   * packet is counted.
+   */
   readonly Denied: readonly { readonly Text: string; readonly Packets: number }[];
 }
 

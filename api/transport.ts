@@ -43,7 +43,7 @@ export interface Transport {
  */
 export type FailureReason = 'refused' | 'timeout' | 'denied' | 'foreign';
 
-const TEXTS: Readonly<Record<FailureReason, (where: string) => string>> = {
+const FAILURE_MESSAGES: Readonly<Record<FailureReason, (where: string) => string>> = {
   refused: (where) =>
     `Weave Net is not running: nothing is listening on ${where}. ` +
     "Have you launched it with 'weave launch'?",
@@ -61,7 +61,7 @@ export class RouterUnreachableError extends WeaveError {
   readonly endpoints: readonly string[];
 
   constructor(reason: FailureReason, endpoints: readonly string[]) {
-    super('router-unreachable', TEXTS[reason](endpoints.join(' or ')));
+    super('router-unreachable', FAILURE_MESSAGES[reason](endpoints.join(' or ')));
     this.reason = reason;
     this.endpoints = endpoints;
   }
@@ -88,7 +88,7 @@ export const ApiErrorStatus = {
   /** The feature that serves this route is disabled. */
   absent: 404,
   conflict: 409,
-  /** Never sent by the router. The client uses it for an invalid response. */
+  /** Used by the client to report an invalid response. The router never sends this status. */
   badAnswer: 502,
   unavailable: 503,
 } as const;

@@ -47,8 +47,8 @@ export interface EtcHostsSpec {
 }
 
 /**
- * Body of `POST /attach`. The response is an `AddressesReply`, or a 400 that names the invalid
- * field.
+ * Body of `POST /attach`. The response is an `AddressesReply`, or HTTP 400 with the name of the
+ * invalid field.
  */
 export interface AttachRequest {
   /** The workload: a network namespace (name or path), a PID or a container ID. */
@@ -60,13 +60,14 @@ export interface AttachRequest {
         /** Whether to route multicast (224.0.0.0/4) through the overlay. Defaults to true. */
         readonly multicastRoute?: boolean | undefined;
         /**
-         * Whether to make this host the DNS server of a network namespace, and its default gateway
-         * unless it already has one. The host is given an overlay address for this, and both
-         * settings track changes to that address. Defaults to false.
+         * Whether to use this host as the network namespace's DNS server and default gateway. An
+         * existing default route is kept. The host is given an overlay address for this purpose,
+         * and both settings are updated if that address changes. Defaults to false.
          */
         readonly gateway?: boolean | undefined;
         /**
-         * Whether the specified addresses may deliberately be in use elsewhere. Defaults to false.
+         * Whether the requested addresses are anycast addresses, which other workloads may also
+         * use. Defaults to false.
          */
         readonly anycast?: boolean | undefined;
         /**
@@ -94,7 +95,10 @@ export interface ExposeRequest {
   readonly addresses: readonly AddressSpec[];
   /** Whether to masquerade workload traffic to other networks. Defaults to true. */
   readonly masquerade?: boolean | undefined;
-  /** Whether the specified addresses may deliberately be in use elsewhere. */
+  /**
+   * Whether the requested addresses are anycast addresses, which other hosts or workloads may also
+   * use.
+   */
   readonly anycast?: boolean | undefined;
 }
 
@@ -121,7 +125,8 @@ export interface AttachmentView {
   /** A network namespace (name or path), PID, container ID, or VM name or MAC address. */
   readonly target: string;
   /**
-   * The container, or null for other workloads. `name` is null if no engine knows the container.
+   * The container's ID and name, or null if the workload is not a container. `name` is null if no
+   * container engine knows the container.
    */
   readonly container: { readonly id: string; readonly name: string | null } | null;
   /** MAC address of the workload's `ethwe` interface, or of the bridge for `weave:expose`. */

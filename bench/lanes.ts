@@ -37,12 +37,12 @@ const ROWS = {
   gbits: 'TCP throughput, Gbit/s',
   cost: 'data plane CPU time, s/GB (target: at most 1.15x)',
   resent: 'retransmitted TCP segments, %',
-  share: 'least used lane vs. even split (target: at least 0.25)',
+  share: 'least used thread vs. even split (target: at least 0.25)',
   alone: 'UDP send rate, Gbit/s (target: at least 1.2x)',
   closed: 'longest stall when lane ports are blocked, s (target: 3)',
   move: 'longest stall when a workload moves, s (target: unchanged)',
 };
-type Figures = Partial<Record<keyof typeof ROWS, number>>;
+type Measurements = Partial<Record<keyof typeof ROWS, number>>;
 
 const { values } = parseArgs({
   options: {
@@ -55,26 +55,29 @@ const counts = values.lanes.split(',').map(Number);
 
 const routerWith = (lanes: number) => ({ password: PASSWORD, args: [`--lanes=${lanes}`] });
 
-/** Returns the total CPU time of the data plane threads, identified by their nice value of -10. */
+/**
+ * Returns the total CPU time of the data plane threads, in seconds. The threads are identified by
+ * their nice value of -10.
+ */
 function dataPlaneSeconds(hosts: readonly Host[]): number {
   let nanoseconds = 0;
   for (const { router } of hosts) {
-    const folder = `/proc/${router?.pid}/task`;
-    for (const task of readdirSync(folder)) {
-      const stat = readFileSync(`${folder}/${task}/stat`, 'utf8');
+    const taskDir = `/proc/${router?.pid}/task`;
+    for (const task of readdirSync(taskDir)) {
+      const stat = readFileSync(`${taskDir}/${task}/stat`, 'utf8');
       // The nice value is field 19 of the stat file; see proc(5).
       if (stat.slice(stat.lastIndexOf(')') + 2).split(' ')[16] !== '-10') continue;
-      nanoseconds += Number.parseInt(readFileSync(`${folder}/${task}/schedstat`, 'utf8'), 10);
+      nanoseconds += Number.parseInt(readFileSync(`${taskDir}/${task}/schedstat`, 'utf8'), 10);
     }
   }
   return nanoseconds / 1e9;
 }
 
-async function measureSpeed(lanes: number): Promise<Figures> {
-  const setting = new BenchNetwork({ jumbo: false }, '');
-  const { lab } = setting;
+async function measureSpeed(lanes: number): Promise<Measurements> {
+  const network = new BenchNetwork({ jumbo: false }, '');
+  const { lab } = network;
   try {
-    const hosts = setting.hosts.map(
+    const hosts = network.hosts.map(
       ({ index, netns, address }) => new Host(lab, index, netns, [address]),
     ) as [Host, Host];
     await startMesh(hosts, routerWith(lanes));
@@ -105,7 +108,7 @@ async function measureSpeed(lanes: number): Promise<Figures> {
     const alone = await flood(SECONDS);
     return { gbits: tcp.megabits / 1000, cost, resent: tcp.resentPercent, share, alone };
   } finally {
-    setting.close();
+    network.close();
   }
 }
 
@@ -113,7 +116,7 @@ async function measureSpeed(lanes: number): Promise<Figures> {
  * Measures how long TCP streams stall when a workload moves and when lane ports are blocked. Each
  * result includes about 0.2 s for detecting that the streams have resumed.
  */
-async function measureFaults(lanes: number): Promise<Figures> {
+async function measureFaults(lanes: number): Promise<Measurements> {
   const lab = new Lab();
   try {
     const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
@@ -131,12 +134,14 @@ async function measureFaults(lanes: number): Promise<Figures> {
 }
 
 console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
-const samples = counts.map((): Figures[] => []);
+const samples = counts.map((): Measurements[] => []);
 for (let round = 1; round <= Number(values.rounds); round++) {
   for (const [index, lanes] of counts.entries()) {
-    const figures = { ...(await measureSpeed(lanes)), ...(await measureFaults(lanes)) };
-    samples[index]?.push(figures);
-    const texts = Object.entries(figures).map(([name, value]) => `${name} ${value.toFixed(2)}`);
+    const measurements = { ...(await measureSpeed(lanes)), ...(await measureFaults(lanes)) };
+    samples[index]?.push(measurements);
+    const texts = Object.entries(measurements).map(
+      ([name, value]) => `${name} ${value.toFixed(2)}`,
+    );
     console.log(`round ${round}, --lanes=${lanes}: ${texts.join(', ')}`);
   }
 }
@@ -147,7 +152,7 @@ printRow(
   'median (ratio to the first column)',
   counts.map((lanes) => `--lanes=${lanes}`),
 );
-for (const [name, title] of Object.entries(ROWS) as [keyof Figures, string][]) {
+for (const [name, title] of Object.entries(ROWS) as [keyof Measurements, string][]) {
   const medians = samples.map((all) => median(all.flatMap((one) => one[name] ?? [])) ?? 0);
   const [first = 0] = medians;
   const ratio = (value: number): string => (first > 0 ? ` (${(value / first).toFixed(2)})` : '');

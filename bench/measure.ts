@@ -49,27 +49,27 @@ export async function measureSystem(
 ): Promise<BenchSample> {
   deps.progress('waiting for the machine to become idle');
   const busyBefore = await waitForIdleCpu(options.quick ? QUICK_QUIET_LIMIT_MS : QUIET_LIMIT_MS);
-  const setting = new BenchNetwork(options, deps.keepFolder);
+  const network = new BenchNetwork(options, deps.keepFolder);
   try {
     deps.progress('start');
     let running: RunningSystem;
     try {
-      running = await system.start(setting);
-      await waitReachable(setting.lab, running);
+      running = await system.start(network);
+      await waitReachable(network.lab, running);
     } catch (error) {
-      throw new Error(`${errorText(error)} — ${setting.logTails()}`);
+      throw new Error(`${errorText(error)} — ${network.logTails()}`);
     }
     const notes = running.note === undefined ? [] : [running.note];
     const values = emptyMetricValues();
-    const effort = selectTestDurations(options);
+    const durations = selectTestDurations(options);
     deps.progress('settling');
-    await delay(effort.settleMs);
+    await delay(durations.settleMs);
     const stolenShare = trackStealTime();
-    await takeMeasures(setting, running, effort, { values, notes }, deps.progress);
+    await runTests(network, running, durations, { values, notes }, deps.progress);
     const otherShare = Math.max(busyBefore, stolenShare());
     return { system: system.id, round, values, otherShare, notes };
   } finally {
-    setting.close();
+    network.close();
   }
 }
 
@@ -78,14 +78,14 @@ interface Collected {
   readonly notes: string[];
 }
 
-async function takeMeasures(
-  setting: BenchNetwork,
+async function runTests(
+  network: BenchNetwork,
   running: RunningSystem,
-  effort: TestDurations,
+  durations: TestDurations,
   { values, notes }: Collected,
   progress: (step: string) => void,
 ): Promise<void> {
-  const { lab } = setting;
+  const { lab } = network;
   const step = async (
     name: string,
     take: () => Promise<Partial<BenchMetricValues>>,
@@ -107,7 +107,7 @@ async function takeMeasures(
   await step('TCP', async () => {
     // Reading the event loop delay resets it, so the next reading covers only the TCP test.
     await running.loopDelayP99Ms?.();
-    const tcp = await measureTcp(lab, running, 1, effort.tcpSeconds);
+    const tcp = await measureTcp(lab, running, 1, durations.tcpSeconds);
     return {
       tcp1Mbps: tcp.megabits,
       cpuPerGb: tcp.machineSecondsPerGb,
@@ -116,11 +116,11 @@ async function takeMeasures(
     };
   });
   await step('TCP x4', async () => {
-    const { megabits } = await measureTcp(lab, running, 4, effort.manyStreamsSeconds);
+    const { megabits } = await measureTcp(lab, running, 4, durations.manyStreamsSeconds);
     return { tcp4Mbps: megabits };
   });
   await step('latency', async () => {
-    const { floodMeanMs, p50Ms, p99Ms } = await measureLatency(lab, running, effort.pings);
+    const { floodMeanMs, p50Ms, p99Ms } = await measureLatency(lab, running, durations.pings);
     return { floodMeanMs, pingP50Ms: p50Ms, pingP99Ms: p99Ms };
   });
   const udpPair = async (
@@ -130,28 +130,29 @@ async function takeMeasures(
   ): Promise<void> => {
     const datagrams = { payloadBytes, group: 1 };
     await step(`UDP ${payloadBytes}`, async () => {
-      const flood = await measureUdp(lab, running, datagrams, effort.floodSeconds, 0);
+      const flood = await measureUdp(lab, running, datagrams, durations.floodSeconds, 0);
       return { [fps]: flood.framesPerSecond };
     });
     const rate = values[fps];
     if (rate === null) return;
     await step(`UDP ${payloadBytes} paced`, async () => {
       const pace = rate * PACED_SHARE;
-      const paced = await measureUdp(lab, running, datagrams, effort.pacedSeconds, pace);
+      const paced = await measureUdp(lab, running, datagrams, durations.pacedSeconds, pace);
       return { [loss]: paced.lossPercent };
     });
   };
   await udpPair(smallPayloadBytes, 'smallFps', 'smallLossPercent');
-  await udpPair(largePayloadBytes(setting.workloadMtu), 'largeFps', 'largeLossPercent');
+  await udpPair(largePayloadBytes(network.workloadMtu), 'largeFps', 'largeLossPercent');
   await step('batched UDP', async () => {
-    const flood = await measureUdp(lab, running, QUIC_TRAFFIC_PROFILE, effort.floodSeconds, 0);
-    // Measure CPU time at a rate without loss, as a congestion-controlled protocol would send.
+    const flood = await measureUdp(lab, running, QUIC_TRAFFIC_PROFILE, durations.floodSeconds, 0);
+    // Measure CPU time below the maximum rate, so that no datagrams are lost. A protocol with
+    // congestion control would also send at such a rate.
     const pace = flood.framesPerSecond * PACED_SHARE;
     const paced = await measureUdp(
       lab,
       running,
       QUIC_TRAFFIC_PROFILE,
-      2 * effort.pacedSeconds,
+      2 * durations.pacedSeconds,
       pace,
     );
     return { quicMbps: flood.megabits, quicCpuPerGb: paced.machineSecondsPerGb };

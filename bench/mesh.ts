@@ -162,14 +162,17 @@ function printTable(rounds: readonly Round[], labels: readonly string[]): void {
   }
 }
 
-/** Returns a message for each performance limit that this version exceeds. */
-function overLimits(rounds: readonly Round[]): string[] {
-  const medianOf = (contender: string, key: Measure): number =>
+/** Returns a message for each performance target that Weave Net misses. */
+function listMissedTargets(rounds: readonly Round[]): string[] {
+  const medianFor = (contender: string, key: Measure): number =>
     median(rounds.filter((r) => r.contender === contender && r.sealed).map((r) => r[key]));
   const over = (Object.keys(LIMITS) as (keyof typeof LIMITS)[])
-    .filter((key) => medianOf('ours', key) >= LIMITS[key])
-    .map((key) => `${key} is ${medianOf('ours', key).toFixed(0)}, but the limit is ${LIMITS[key]}`);
-  if (medianOf('ours', 'megabits') < medianOf('original', 'megabits'))
+    .filter((key) => medianFor('Weave Net 3', key) >= LIMITS[key])
+    .map(
+      (key) =>
+        `${key} is ${medianFor('Weave Net 3', key).toFixed(0)}, but the limit is ${LIMITS[key]}`,
+    );
+  if (medianFor('Weave Net 3', 'megabits') < medianFor('Weave Net 2', 'megabits'))
     over.push('TCP throughput is lower than with Weave Net 2');
   return over;
 }
@@ -179,8 +182,9 @@ if (missing.length > 0) {
   console.error(`this benchmark requires: ${missing.join(', ')}`);
   process.exit(2);
 }
-const contenders: Contender[] = [{ label: 'ours', kind: ownRouter }];
-if (options.real !== '') contenders.push({ label: 'original', kind: legacyRouter(options.real) });
+const contenders: Contender[] = [{ label: 'Weave Net 3', kind: ownRouter }];
+if (options.real !== '')
+  contenders.push({ label: 'Weave Net 2', kind: legacyRouter(options.real) });
 const rounds: Round[] = [];
 for (let index = 1; index <= Number(options.rounds); index += 1) {
   for (const sealed of [true, false]) {
@@ -190,7 +194,7 @@ for (let index = 1; index <= Number(options.rounds); index += 1) {
       rounds.push(round);
       const { megabits, startMs, handshakeMs } = round;
       console.log(
-        `round ${index} ${contender.label.padEnd(8)} ${sealed ? 'password' : 'clear   '} ` +
+        `round ${index} ${contender.label.padEnd(11)} ${sealed ? 'password' : 'clear   '} ` +
           `${megabits.toFixed(0)} Mbit/s, start ${startMs.toFixed(0)} ms, ` +
           `handshake ${handshakeMs.toFixed(0)} ms, ${round.retransmits} retransmits`,
       );
@@ -208,6 +212,6 @@ const machine = {
 };
 if (options.json !== '') writeFileSync(options.json, `${JSON.stringify({ machine, rounds })}\n`);
 console.log(JSON.stringify({ machine, rounds }));
-const over = overLimits(rounds);
+const over = listMissedTargets(rounds);
 for (const message of over) console.log(`performance target missed: ${message}`);
 process.exitCode = options.check && over.length > 0 ? 1 : 0;

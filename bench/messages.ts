@@ -27,7 +27,7 @@ import { alignColumns } from './report/table.js';
 
 const [RECEIVER, SENDER] = [1, 2] as PeerName[] as [PeerName, PeerName];
 /**
- * The number of runs per message. The fastest is reported, because early runs include JIT
+ * The number of runs per message. Only the fastest run is reported, because early runs include JIT
  * compilation.
  */
 const ROUNDS = 5;
@@ -51,16 +51,16 @@ const entries = (count: number, links: number) =>
 const changes = (count: number, links: number): Uint8Array =>
   encodeChanges(entries(count, links).map((one) => ({ kind: 'complete', entry: one })));
 
-function recordsFrom(subject: number, content: (number: number) => Uint8Array): Uint8Array {
+function recordsFrom(typeId: number, content: (number: number) => Uint8Array): Uint8Array {
   const signed = times(pages.MAX_RECORDS_PER_MESSAGE, (number) => {
-    const page = {
+    const record = {
       origin: SENDER,
-      recordType: subject,
+      recordType: typeId,
       number,
       version: 2 ** 47,
       content: content(number),
     };
-    return { ...page, signature: pages.signRecord(hostKeyOf(SENDER), page) };
+    return { ...record, signature: pages.signRecord(hostKeyOf(SENDER), record) };
   });
   return pages.encodeSignedRecords(signed).next().value;
 }
@@ -143,8 +143,8 @@ const cpuMs = (): number => {
 };
 
 /**
- * Instruments the mesh and returns a function that reports the longest step so far, in
- * milliseconds. A step is one input plus the polling of the actions that it produces.
+ * Instruments the mesh and returns a function that reports the CPU time of the longest step so far,
+ * in milliseconds. A step consists of handling one input and polling the resulting actions.
  */
 function watch({ node: { mesh } }: FullHost): () => number {
   let [stepMs, longestMs] = [0, 0];

@@ -6,7 +6,7 @@ import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { run } from '../test/support/shell.js';
 
-const folder = join(dirname(fileURLToPath(import.meta.url)), 'micro');
+const scriptDir = join(dirname(fileURLToPath(import.meta.url)), 'micro');
 const LIMIT_MS = 120_000;
 
 /** The per-packet cost of one data path stage. */
@@ -34,7 +34,7 @@ export interface MicroReport {
 }
 
 async function child(script: string, flags: readonly string[] = []): Promise<unknown> {
-  const argv = [process.execPath, ...flags, join(folder, script)];
+  const argv = [process.execPath, ...flags, join(scriptDir, script)];
   const result = await run(argv, { timeoutMs: LIMIT_MS });
   if (result.code !== 0) throw new Error(`${script}: ${result.stderr.trim().slice(-300)}`);
   const last = result.stdout.trim().split('\n').at(-1) ?? '';

@@ -1,7 +1,7 @@
 /**
- * Builds the newest releases of the competing overlays, and reports which version of each one will
- * be measured. Distributions package versions that are years old and sometimes several times
- * slower, so a comparison with anything but the newest release has to say so.
+ * Builds the newest releases of the competing overlays, and reports which version of each overlay
+ * will be measured. Distribution packages can be years old and several times slower, so the results
+ * must state when an older release was used.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync } from 'node:fs';
@@ -15,7 +15,7 @@ const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 const CACHE = join(projectRoot, 'node_modules/.cache/bench-peers');
 /** The time limit for building one system with an empty cache. */
 const BUILD_TIMEOUT_MS = 15 * 60_000;
-/** The number of older releases to try if the newest one does not build. */
+/** The maximum number of older releases to try if the newest release fails to build. */
 const MAX_OLDER = 6;
 
 /** Runs a command. The result's `error` is null on success, and otherwise a one-line reason. */
@@ -42,21 +42,24 @@ function goModuleVersion(path: string, run: RunTool): string | null {
 }
 
 /**
- * Installs the newest release of a Go module as `path`, falling back to the newest one that builds.
- * Returns null if `path` is now the newest release, or the reason for the fallback.
+ * Builds the newest release of a Go module and installs it as `path`. If that release fails to
+ * build, older releases are tried. Returns null if the newest release was installed, or otherwise
+ * the reason why it was not.
  */
 function buildWithGo(source: BuildSource, path: string, run: RunTool): string | null {
   const { module, programs = [], rename } = source;
   const bin = dirname(path);
   const install = (version: string): string | null => {
-    // A cached program may come from a newer Go, and must not be replaced by an older release.
+    // Keep the cached binary if it already has this version. It may have been built with a newer Go
+    // toolchain, in which case rebuilding would fail and install an older release.
     if (goModuleVersion(path, run) === version) return null;
     const packages = programs.map((program) => `${module}${program}@${version}`);
     const { error } = run(['go', 'install', ...packages], { GOBIN: bin });
     if (error === null && rename !== undefined) {
       renameSync(join(bin, rename[0]), join(bin, rename[1]));
     }
-    // The source position in a Go error is a local path, which doesn't belong in published results.
+    // Strip the source position from the Go error, so that no local path appears in published
+    // results.
     return error?.replace(/^\/\S+:\d+:\d+: /, '') ?? null;
   };
   const latest = run(['go', 'list', '-m', '-f', '{{.Version}}', `${module}@latest`]);
@@ -77,8 +80,8 @@ function buildWithGo(source: BuildSource, path: string, run: RunTool): string | 
 }
 
 /**
- * Builds a competitor from source. Returns null if `path` is now the newest release, or the reason
- * why not.
+ * Builds a competing overlay from source. Returns null if the newest release was installed as
+ * `path`, or otherwise the reason why it was not.
  */
 function build(source: BuildSource, path: string, cache: string, run: RunTool): string | null {
   if (run([source.tool, 'version']).error !== null) {
@@ -89,7 +92,10 @@ function build(source: BuildSource, path: string, cache: string, run: RunTool): 
   return error === null ? null : `the newest release failed to build (${error})`;
 }
 
-/** Builds a competitor if it is missing or out of date, and returns the release that will run. */
+/**
+ * Builds a competing overlay if its binary is missing or out of date. Returns the release that will
+ * be measured.
+ */
 export function prepareRelease(
   { needs, source }: Pick<BenchmarkedSystem, 'needs' | 'source'>,
   cache = CACHE,
@@ -112,7 +118,10 @@ export function prepareRelease(
   return { version, origin: 'distribution', fallbackReason };
 }
 
-/** Makes the programs that `prepareRelease` builds take precedence over the distribution's. */
+/**
+ * Prepends the build cache to PATH, so that the binaries built by `prepareRelease` are used instead
+ * of the distribution's packages.
+ */
 export function preferBuiltPrograms(): void {
   process.env['PATH'] = `${join(CACHE, 'bin')}${delimiter}${process.env['PATH'] ?? ''}`;
 }

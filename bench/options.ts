@@ -26,9 +26,9 @@ export interface BenchOptions {
 /** The durations and packet counts of the individual tests. */
 export interface TestDurations {
   /**
-   * The delay between starting a system and the warm-up. V8 frees startup memory up to 12 seconds
-   * after launch, which uses as much CPU time as several hundred megabytes of traffic. This delay
-   * and the warm-up together cover that period.
+   * The delay between starting a system and the warm-up. Up to 12 seconds after launch, V8 frees
+   * its startup memory, which costs as much CPU time as several hundred megabytes of traffic. The
+   * delay and the warm-up together last long enough to exclude this cost from the measurements.
    */
   readonly settleMs: number;
   readonly tcpSeconds: number;

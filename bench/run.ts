@@ -49,12 +49,12 @@ function showStep(text: string): void {
   if (process.stderr.isTTY) process.stderr.write(`\r\x1b[2K${elapsed()} ${text}`);
 }
 
-function say(text: string): void {
+function logProgress(text: string): void {
   if (process.stderr.isTTY) process.stderr.write('\r\x1b[2K');
   console.log(`${elapsed()} ${text}`);
 }
 
-async function usable(
+async function selectRunnableSystems(
   systems: readonly BenchmarkedSystem[],
   options: BenchOptions,
   releases: ReadonlyMap<string, CompetitorRelease>,
@@ -70,7 +70,7 @@ async function usable(
     const buildError = releases.get(system.id)?.fallbackReason ?? null;
     const reason = buildError === null ? obstacle : `${obstacle}; ${buildError}`;
     skipped.push({ system: system.id, reason });
-    say(`SKIPPED ${system.label}: ${reason}`);
+    logProgress(`SKIPPED ${system.label}: ${reason}`);
   }
   return result;
 }
@@ -102,7 +102,7 @@ async function runRounds(
   for (let round = 1; round <= options.rounds; round++) {
     const beganMs = performance.now();
     if (round > 1 && beganMs - startedMs + longestRoundMs > budgetMs) {
-      say(`skipping the remaining rounds to stay within ${options.maxMinutes} minutes`);
+      logProgress(`skipping the remaining rounds to stay within ${options.maxMinutes} minutes`);
       break;
     }
     for (const [index, system] of systems.entries()) {
@@ -111,11 +111,11 @@ async function runRounds(
       try {
         const sample = await measureSystem(system, round, options, { keepFolder, progress });
         samples.push(sample);
-        say(`${where} ${system.label}: ${summary(sample)}`);
+        logProgress(`${where} ${system.label}: ${summary(sample)}`);
       } catch (error) {
         const reason = `round ${round}: ${errorText(error)}`;
         skipped.push({ system: system.id, reason });
-        say(`${where} FAILED ${system.label}: ${reason}`);
+        logProgress(`${where} FAILED ${system.label}: ${reason}`);
       }
     }
     longestRoundMs = Math.max(longestRoundMs, performance.now() - beganMs);
@@ -137,21 +137,21 @@ interface Outcome {
 }
 
 function writeResults(options: BenchOptions, machine: object, caption: string, all: Outcome): void {
-  const folder = options.outFolder ?? join(projectRoot, 'bench/results');
+  const directory = options.outFolder ?? join(projectRoot, 'bench/results');
   const name = options.jumbo ? 'latest-jumbo' : 'latest';
-  mkdirSync(folder, { recursive: true });
+  mkdirSync(directory, { recursive: true });
   const { date, samples, systems, releases, skipped, targets, micro } = all;
   const medians = Object.fromEntries(systems.map(({ id }) => [id, computeMedians(samples, id)]));
   const content = { date, machine, options, releases, targets, medians, skipped, micro, samples };
-  writeFileSync(join(folder, `${name}.json`), `${JSON.stringify(content, null, 1)}\n`);
+  writeFileSync(join(directory, `${name}.json`), `${JSON.stringify(content, null, 1)}\n`);
   const stages = micro === null ? '' : `\nmicrobenchmarks\n${micro.text}\n`;
   const busy = samples.filter(({ otherShare }) => otherShare > MAX_IDLE_CPU_UTILISATION).length;
   const quiet = `${samples.length} measurements, ${busy} of them affected by background load`;
-  writeFileSync(join(folder, `${name}.txt`), `${caption}\n${quiet}\n\n${all.text}${stages}`);
+  writeFileSync(join(directory, `${name}.txt`), `${caption}\n${quiet}\n\n${all.text}${stages}`);
   if (samples.length > 0) {
-    writeFileSync(join(folder, `${name}.svg`), drawChart(samples, systems, caption));
+    writeFileSync(join(directory, `${name}.svg`), drawChart(samples, systems, caption));
   }
-  say(`results written to ${join(folder, name)}.json`);
+  logProgress(`results written to ${join(directory, name)}.json`);
 }
 
 async function main(options: BenchOptions): Promise<void> {
@@ -159,7 +159,7 @@ async function main(options: BenchOptions): Promise<void> {
   const date = new Date().toISOString().slice(0, 10);
   console.log(formatMachineSummary(machine, date));
   if (machine.loadBefore > BUSY_LOAD) {
-    say(
+    logProgress(
       `the load average is already ${machine.loadBefore.toFixed(1)}, so the results may be unreliable`,
     );
   }
@@ -179,26 +179,28 @@ async function main(options: BenchOptions): Promise<void> {
     prepared.set(system.id, prepareRelease(system));
   }
   const releases: Record<string, CompetitorRelease> = {};
-  const systems = (await usable(chosen, options, prepared, skipped)).map((system) => {
-    const release = prepared.get(system.id);
-    if (release === undefined) return system;
-    releases[system.id] = release;
-    say(formatRelease(system.id, release));
-    return { ...system, label: labelWithRelease(system.label, release) };
-  });
+  const systems = (await selectRunnableSystems(chosen, options, prepared, skipped)).map(
+    (system) => {
+      const release = prepared.get(system.id);
+      if (release === undefined) return system;
+      releases[system.id] = release;
+      logProgress(formatRelease(system.id, release));
+      return { ...system, label: labelWithRelease(system.label, release) };
+    },
+  );
   const samples = await runRounds(systems, options, skipped);
   const micro = options.micro ? await runMicro(showStep) : null;
   const disturbed = samples.filter(
     ({ otherShare }) => otherShare > MAX_IDLE_CPU_UTILISATION,
   ).length;
   if (disturbed > 0) {
-    say(`${disturbed} of ${samples.length} measurements were affected by background load`);
+    logProgress(`${disturbed} of ${samples.length} measurements were affected by background load`);
   }
   const targets = evaluatePerformanceTargets(samples, {
     heapMbPerMillionFrames: micro?.heapMbPerMillionFrames ?? null,
     residentMbHundredPeers: micro?.residentMbHundredPeers ?? null,
   });
-  if (micro !== null) say(`microbenchmarks\n${micro.text}`);
+  if (micro !== null) logProgress(`microbenchmarks\n${micro.text}`);
   const lines = [formatResults(samples, systems, targets), ''];
   lines.push(...formatReleases(releases, samples));
   for (const { system, reason } of skipped) lines.push(`skipped ${system}: ${reason}`);

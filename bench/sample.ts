@@ -27,8 +27,8 @@ export type BenchMetricKey = keyof typeof BENCH_METRICS;
 export const BENCH_METRIC_KEYS = Object.keys(BENCH_METRICS) as BenchMetricKey[];
 
 /**
- * The value of each metric, or null if it does not apply or failed. Failures are listed in
- * `Sample.notes`.
+ * The value of each metric, or null if the metric does not apply or its test failed. Failures are
+ * listed in `BenchSample.notes`.
  */
 export type BenchMetricValues = Record<BenchMetricKey, number | null>;
 
@@ -42,8 +42,8 @@ export interface BenchSample {
   readonly round: number;
   readonly values: BenchMetricValues;
   /**
-   * The background CPU load (0 to 1): the larger of utilisation before the test and steal time
-   * during it.
+   * The background CPU load, from 0 to 1. It is the CPU utilisation before the test or the steal
+   * time during the test, whichever is higher.
    */
   readonly otherShare: number;
   /** Errors from failed tests, and the configuration that the system reported. */
@@ -60,12 +60,12 @@ export interface MachineInfo {
   readonly loadBefore: number;
 }
 
-/** The version of a competitor that a run measured. */
+/** The version of a competing overlay that was measured in a benchmark run. */
 export interface CompetitorRelease {
   /** A version number, the commit date for a project without releases, or null if unknown. */
   readonly version: string | null;
   readonly origin: 'source' | 'distribution';
-  /** Why this may not be the newest release, or null if it is the newest. */
+  /** The reason why this version may not be the newest release, or null if it is the newest. */
   readonly fallbackReason: string | null;
 }
 
@@ -76,10 +76,10 @@ export interface SkippedSystem {
 
 /** Returns the median of each metric over all rounds for one system. */
 export function computeMedians(samples: readonly BenchSample[], system: string): BenchMetricValues {
-  const own = samples.filter((sample) => sample.system === system);
+  const systemSamples = samples.filter((sample) => sample.system === system);
   const values = emptyMetricValues();
   for (const key of BENCH_METRIC_KEYS) {
-    values[key] = median(finiteValues(own.map((sample) => sample.values[key])));
+    values[key] = median(finiteValues(systemSamples.map((sample) => sample.values[key])));
   }
   return values;
 }

@@ -51,16 +51,17 @@ export class BenchNetwork {
       { netns: right, device: 'eth0' },
       this.underlayMtu,
     );
-    const sideOf = (index: number, netns: string): BenchHost => {
+    const createHost = (index: number, netns: string): BenchHost => {
       const [ipv6, address = ''] = underlayAddresses(index, 'both');
       this.lab.ip(netns, addAddresses([address, ipv6], 'eth0'));
       return { index, netns, address, ipv6 };
     };
-    this.hosts = [sideOf(1, left), sideOf(2, right)];
+    this.hosts = [createHost(1, left), createHost(2, right)];
   }
 
   /**
-   * Creates a workload for an L2 overlay, and attaches both it and the tunnel device to the bridge.
+   * Creates a workload for an L2 overlay, and attaches the workload and the tunnel device to the
+   * bridge.
    */
   bridged(host: BenchHost, tunnelDevice: string): Endpoint {
     const address = `10.77.0.${host.index}`;
@@ -103,11 +104,11 @@ export class BenchNetwork {
 
   /** Waits until `program` has created its network device. Throws if the program exits. */
   async waitDevice(host: BenchHost, device: string, program: BackgroundProcess): Promise<void> {
-    const there = (): boolean => {
+    const isDeviceReady = (): boolean => {
       if (!program.running()) return true;
       return runSync(['ip', '-n', host.netns, '-o', 'link']).includes(` ${device}: `);
     };
-    await waitFor(`device ${device}`, TUNNEL_DEADLINE_MS, there);
+    await waitFor(`device ${device}`, TUNNEL_DEADLINE_MS, isDeviceReady);
     // Wait briefly, because the program may still exit with a configuration error.
     await delay(50);
     if (!program.running())

@@ -66,7 +66,7 @@ if (!(seconds >= 10) || !(everySeconds >= 1) || isRateWrong) {
 }
 
 /** Fetches a router's report. Retries for up to a minute, because a busy machine can be slow. */
-const reportOf = (host: Host): Promise<SoakReport> =>
+const fetchReport = (host: Host): Promise<SoakReport> =>
   waitFor(
     `report of ${host.label}`,
     REPORT_LIMIT_MS,
@@ -74,7 +74,7 @@ const reportOf = (host: Host): Promise<SoakReport> =>
   );
 
 async function sample(host: Host, startedMs: number): Promise<SoakSample> {
-  const { Router, WeaveNet } = await reportOf(host);
+  const { Router, WeaveNet } = await fetchReport(host);
   const io = Router.OverlayDiagnostics.sleeve.Io;
   const count = (name: string): number => io[name] ?? 0;
   const faults: Record<string, number> = {};
@@ -125,7 +125,7 @@ async function setUp(lab: Lab): Promise<{ hosts: Host[]; workloads: [Workload, W
 async function soak(lab: Lab): Promise<boolean> {
   const { hosts, workloads } = await setUp(lab);
   const [w1, w2] = workloads;
-  const ours = hosts.filter((host) => host.kind === ownRouter);
+  const v3Hosts = hosts.filter((host) => host.kind === ownRouter);
   await waitFor('the first ping reply', 10_000, () => w1.reaches(w2.address));
   const load = new MixedLoad(w1, w2, {
     tcpOnly: values.tcp,
@@ -135,7 +135,7 @@ async function soak(lab: Lab): Promise<boolean> {
   // The streams start after a one-second delay and run until after the last sample.
   load.start(seconds + Math.ceil(everySeconds));
   await delay(3000);
-  const samples = new Map<Host, SoakSample[]>(ours.map((host) => [host, []]));
+  const samples = new Map<Host, SoakSample[]>(v3Hosts.map((host) => [host, []]));
   for (let atMs = 0; atMs <= seconds * 1000; atMs += everySeconds * 1000) {
     await delay(Math.max(0, startedMs + 3000 + atMs - performance.now()));
     if (performance.now() - startedMs > seconds * 1000) break;

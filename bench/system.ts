@@ -12,7 +12,7 @@ export interface RunningSystem {
   readonly note?: string;
   /**
    * Returns the control thread's p99 event loop delay since the previous call, in milliseconds. The
-   * higher value of the two hosts is used.
+   * result is the maximum across both hosts.
    */
   readonly loopDelayP99Ms?: () => Promise<number | null>;
 }
@@ -50,5 +50,5 @@ export interface BenchmarkedSystem {
    * Starts the system on both hosts, or throws on failure. Closing the test network stops the
    * system.
    */
-  readonly start: (setting: BenchNetwork) => Promise<RunningSystem>;
+  readonly start: (network: BenchNetwork) => Promise<RunningSystem>;
 }

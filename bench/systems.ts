@@ -34,9 +34,9 @@ export function chosenSystems(options: BenchOptions): BenchmarkedSystem[] {
 
 /** Returns a message that lists the system's missing binaries, or null if all are installed. */
 export function missingPrograms(system: BenchmarkedSystem): string | null {
-  const folders = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin`.split(':');
+  const directories = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin`.split(':');
   const isInstalled = (program: string): boolean =>
-    folders.some((folder) => folder !== '' && existsSync(join(folder, program)));
+    directories.some((directory) => directory !== '' && existsSync(join(directory, program)));
   const missing = Object.entries(system.needs).filter(([program]) => !isInstalled(program));
   if (missing.length === 0) return null;
   const list = missing.map(([program, name]) => `${program} (Debian package ${name})`);

@@ -1,6 +1,7 @@
 /**
- * Parses the address arguments of a command. Addresses come first, and the first other argument
- * ends the list. If there are none, the router allocates an address from its default subnet.
+ * Parses the address arguments of a command. The addresses come first, and the list ends at the
+ * first argument that is not an address. If no address is given, the router allocates an address
+ * from its default subnet.
  * Source: docs/reference/cli.md 3.
  */
 import { isIP } from 'node:net';

@@ -30,8 +30,8 @@ export interface Command {
   /**
    * Runs the command and returns its exit code.
    * @param args The arguments after the command name.
-   * @throws {CommandFailure} On failure. run.ts prints these, as well as errors from the API
-   *   client.
+   * @throws {CommandFailure} If the command fails. `runCli` prints the message, and does the same
+   *   for errors from the API client.
    */
   run(args: readonly string[], context: CommandContext): Promise<number>;
 }

@@ -58,7 +58,7 @@ export const COMMAND_ALIASES: ReadonlyMap<string, string> = new Map([
   ['--version', 'version'],
 ]);
 
-/** Commands that were removed in Weave Net 2.0. They still print an explanation. */
+/** Commands that were removed in Weave Net 2.0. Running one of them prints an explanation. */
 export const REMOVED_COMMANDS: ReadonlySet<string> = new Set([
   'run',
   'start',
@@ -71,7 +71,7 @@ export const REMOVED_COMMANDS: ReadonlySet<string> = new Set([
   'stop-plugin',
 ]);
 
-const OWN_BRIDGE =
+const ATTACH_BRIDGE_MESSAGE =
   "Docker's bridges use the same addresses on every host, so they cannot be joined together; attach containers with 'docker network connect weave CONTAINER' instead. " +
   `To attach another bridge, BRIDGE, whose addresses are unique across hosts, run:
   ip link add to-weave mtu 1376 type veth peer name from-weave mtu 1376
@@ -79,5 +79,5 @@ const OWN_BRIDGE =
 
 /** Weave Net 2 commands that are no longer supported, with the message to print for each. */
 export const UNSUPPORTED_COMMANDS: ReadonlyMap<string, string> = new Map([
-  ['attach-bridge', OWN_BRIDGE],
+  ['attach-bridge', ATTACH_BRIDGE_MESSAGE],
 ]);

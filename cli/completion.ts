@@ -6,7 +6,7 @@ export const SHELLS = ['bash', 'zsh', 'fish'] as const;
 export type Shell = (typeof SHELLS)[number];
 
 /** Returns the literal arguments that can follow a command: its options and subcommands. */
-function wordsOf({
+function listCompletions({
   options = [],
 }: CommandDescription): { word: string; meaning: string; takes: boolean }[] {
   return options.flatMap(([left, meaning]) => {
@@ -24,7 +24,7 @@ export function generateCompletionScript(shell: Shell, groups: readonly CommandG
 
 function bash(commands: readonly CommandDescription[]): string {
   const cases = commands.map((command) => {
-    const words = wordsOf(command).map(({ word }) => word);
+    const words = listCompletions(command).map(({ word }) => word);
     return `    ${command.name}) words='${[...words, '--help'].join(' ')}' ;;\n`;
   });
   return (
@@ -49,7 +49,7 @@ function zsh(commands: readonly CommandDescription[]): string {
   const describe = (list: readonly (readonly [word: string, meaning: string])[]): string =>
     list.map(([word, meaning]) => `'${word}:${quoted(meaning)}'`).join(' ');
   const cases = commands.map((command) => {
-    const words = wordsOf(command).map(({ word, meaning }) => [word, meaning] as const);
+    const words = listCompletions(command).map(({ word, meaning }) => [word, meaning] as const);
     const help = ['--help', 'show help for the command'] as const;
     return `  ${command.name}) entries=(${describe([...words, help])}) ;;\n`;
   });
@@ -67,7 +67,7 @@ function zsh(commands: readonly CommandDescription[]): string {
 function fish(commands: readonly CommandDescription[]): string {
   const lines = commands.flatMap((command) => [
     `complete -c weave -n __fish_use_subcommand -f -a ${command.name} -d '${quoted(command.summary)}'`,
-    ...wordsOf(command).map(({ word, meaning, takes }) => {
+    ...listCompletions(command).map(({ word, meaning, takes }) => {
       const seen = `complete -c weave -n '__fish_seen_subcommand_from ${command.name}'`;
       const name = word.replace(/^-+/, '');
       const form = word.startsWith('--')

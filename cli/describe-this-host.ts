@@ -24,19 +24,19 @@ export async function describeThisHost({
       return extras?.OwnAddress?.Fault?.replace(/^this/, 'This') ?? null;
     }
     const hosts = extras?.Hosts ?? [];
-    const own = hosts.find(({ Peer }) => Peer === mesh.Name);
-    const other = hosts.find((one) => one !== own);
+    const localHost = hosts.find(({ Peer }) => Peer === mesh.Name);
+    const other = hosts.find((one) => one !== localHost);
     const waitedMs = host.nowMs() - startedMs;
     const isAlone = (mesh.Connections ?? []).every(({ State }) => State !== 'established');
     const knowsOthers = other !== undefined || isAlone || waitedMs > OTHERS_TIMEOUT_MS;
     const isOver = waitedMs > TIMEOUT_MS;
-    if (address !== null && (own !== undefined || dns == null) && knowsOthers) {
-      const name = own === undefined ? '' : `, ${nameOf(own)}`;
+    if (address !== null && (localHost !== undefined || dns == null) && knowsOthers) {
+      const name = localHost === undefined ? '' : `, ${dnsName(localHost)}`;
       const text = `This host is ${address}${name}.`;
       if (other === undefined) return text;
       // Only suggest pinging the name if it actually resolves on this host.
-      if ((await host.resolve(nameOf(other))) === other.Address) {
-        return `${text} Try: ping ${nameOf(other)}`;
+      if ((await host.resolve(dnsName(other))) === other.Address) {
+        return `${text} Try: ping ${dnsName(other)}`;
       }
       if (isOver) return `${text} Try: ping ${other.Address}`;
     }
@@ -49,5 +49,5 @@ export async function describeThisHost({
   }
 }
 
-const nameOf = ({ Hostname: name }: { readonly Hostname: string }): string =>
+const dnsName = ({ Hostname: name }: { readonly Hostname: string }): string =>
   name.replace(/\.$/, '');

@@ -12,13 +12,13 @@ export const GLOBAL_OPTIONS = [
   ['--local', 'accepted for compatibility; has no effect'],
   [
     '-h, --help',
-    "show help for a command; 'weave help' lists the everyday commands, and 'weave help --all' lists all",
+    "show help for a command; 'weave help' lists the common commands, and 'weave help --all' lists every command",
   ],
 ] as const;
 
 export const HELP_COMMAND: CommandDescription = {
   name: 'help',
-  summary: 'list the everyday commands, or show help for one command',
+  summary: 'list the common commands, or show help for one command',
   usage: ['help [--all | COMMAND]'],
   options: [['--all', 'list all commands and global options']],
 };
@@ -30,7 +30,7 @@ export function shortHelp(commands: readonly Command[]): string {
   const width = Math.max(...commands.map(({ name }) => name.length));
   const rows = commands.map(({ name, summary }) => `  ${name.padEnd(width)}  ${summary}\n`);
   return `${USAGE}
-Everyday commands:
+Common commands:
 ${rows.join('')}
 Example: connect two hosts, as root.
   host1# weave launch                         # prints the next command

@@ -43,7 +43,10 @@ export interface HostActions {
   ): readonly string[];
   /** Lists the resources left by previous routers, each as `KIND: NAME`. */
   findLeftovers(): readonly string[];
-  /** Returns why a router cannot run here and how to fix that, or null if it can. */
+  /**
+   * Returns the reason why a router cannot run on this host, with a suggested fix. Returns null if
+   * all requirements are met.
+   */
   unmetRequirement(): string | null;
   /** Runs `weaver --check-config`. */
   checkOptions(request: LaunchRequest): {
@@ -57,8 +60,8 @@ export interface HostActions {
    */
   launch(request: LaunchRequest): LaunchedRouter;
   /**
-   * Removes the settings that `weave launch` saved. The password file is kept for the next launch.
-   * Returns its path, or null if there is none.
+   * Removes the settings that `weave launch` saved, but keeps the password file for the next
+   * launch. Returns the path of the password file, or null if it does not exist.
    */
   removeLaunchSettings(): string | null;
   isAlive(pid: number): boolean;
@@ -132,7 +135,10 @@ export interface HostActions {
 export interface HostInspector {
   /** Reports whether `/dev/net/tun` exists. */
   hasTun(): boolean;
-  /** Returns why the last router exited, or null if it stopped cleanly or has never run. */
+  /**
+   * Returns the reason why the previous router process exited, or null if it stopped cleanly or no
+   * router has run yet.
+   */
   lastFault(): string | null;
   /** Returns the state of the bridge. `mtu` is 0 if the bridge does not exist. */
   bridge(): { readonly exists: boolean; readonly isUp: boolean; readonly mtu: number };

@@ -22,8 +22,9 @@ export async function issueToken(
 }
 
 /**
- * Formats the join command. The token is piped from `echo`, a shell builtin, so it never appears in
- * the process list. If this host runs from source, the new host is assumed to do so too.
+ * Formats the command that a new host runs to join. The token is piped from `echo`, a shell
+ * builtin, so it never appears in the process list. If this host runs Weave Net from a source
+ * checkout, the command assumes that the new host does too.
  */
 export const formatJoinCommand = ({ peer, token }: IssuedToken, { host }: CommandContext): string =>
   `echo ${token} | ${host.isInstalled ? 'weave' : 'npm start --'} join ${peer}`;

@@ -16,7 +16,7 @@ export function checkPathsAccessibleToService(options: readonly string[]): void 
   if (hidden === undefined) return;
   throw new CommandFailure(
     EXIT.badInput,
-    `${hidden} is not accessible to the service, which cannot read /home, /root or /tmp; put the files in /etc/weave`,
+    `${hidden} is not accessible to the systemd service, which cannot read /home, /root or /tmp; put the files in /etc/weave`,
   );
 }
 

@@ -16,7 +16,7 @@ export interface PathHop {
 }
 
 export interface LinkDetails {
-  /** The overlay in use: `fastdp` or `sleeve`. */
+  /** The transport in use: `fastdp` or `sleeve`. */
   readonly overlay: string;
   readonly encrypted: boolean;
   readonly mtu: number | null;
@@ -42,11 +42,11 @@ export function findMeshRoute(
   const peers = new Map((router.Peers ?? []).map((peer) => [peer.Name, peer]));
   const hops = [from];
   for (let at = from; at !== to; ) {
-    // Use the local routing table for the local hop, and compute the other routers' choices from
-    // the topology.
-    const own =
+    // For the hop from this host, use the local routing table. For all other hops, compute the next
+    // hop from the topology.
+    const local =
       at === router.Name ? router.UnicastRoutes?.find(({ Dest }) => Dest === to)?.Via : null;
-    const next = own ?? nextHop(at, to, peers);
+    const next = local ?? nextHop(at, to, peers);
     if (next === null || hops.includes(next)) return null;
     hops.push(next);
     at = next;
@@ -54,8 +54,8 @@ export function findMeshRoute(
   return hops;
 }
 
-/** Returns the neighbours of a peer whose connections are established according to both ends. */
-function neighboursOf(name: string, peers: ReadonlyMap<string, ReportPeer>): string[] {
+/** Returns a peer's neighbours. A connection only counts if both ends report it as established. */
+function listNeighbours(name: string, peers: ReadonlyMap<string, ReportPeer>): string[] {
   const works = (from: string, to: string): boolean =>
     peers.get(from)?.Connections?.some((one) => one.Name === to && one.Established) === true;
   return (peers.get(name)?.Connections ?? [])
@@ -65,15 +65,15 @@ function neighboursOf(name: string, peers: ReadonlyMap<string, ReportPeer>): str
 }
 
 /**
- * Finds the next hop by breadth-first search in name order, which is how all routers compute
- * routes.
+ * Finds the next hop by a breadth-first search that visits peers in name order. The routers use the
+ * same algorithm.
  */
 function nextHop(from: string, to: string, peers: ReadonlyMap<string, ReportPeer>): string | null {
   const firstHops = new Map([[from, from]]);
   for (let level = [from]; level.length > 0; ) {
     const next: string[] = [];
     for (const current of level.sort()) {
-      for (const other of neighboursOf(current, peers)) {
+      for (const other of listNeighbours(current, peers)) {
         if (firstHops.has(other)) continue;
         firstHops.set(other, current === from ? other : (firstHops.get(current) as string));
         if (other === to) return firstHops.get(other) as string;
@@ -86,10 +86,10 @@ function nextHop(from: string, to: string, peers: ReadonlyMap<string, ReportPeer
 }
 
 export function buildPathHops(hops: readonly string[], report: Report): PathHop[] {
-  const { Name: own } = report.Router;
+  const { Name: local } = report.Router;
   return hops.slice(1).map((to, index) => {
     const from = hops[index] as string;
-    const other = from === own ? to : to === own ? from : null;
+    const other = from === local ? to : to === local ? from : null;
     return { from, to, details: other === null ? null : getLinkDetails(other, report) };
   });
 }
@@ -119,9 +119,10 @@ export function getLinkDetails(
 
 /**
  * Describes the relays on a path, such as `relayed by host2, encrypted end to end to host3`.
- * Returns null for a direct path. Hosts that both have keys encrypt relayed frames end to end
- * (fastdp/relayed-pairs.ts). This does not rule out another host claiming the workload's MAC
- * address and receiving its frames.
+ * Returns null for a direct path.
+ *
+ * Relayed frames are encrypted end to end if both ends have host keys (fastdp/relayed-pairs.ts).
+ * Even then, another host could claim the workload's MAC address and receive its frames.
  */
 export function describeRelays(hops: readonly string[], report: Report): string | null {
   const relays = hops.slice(1, -1).map((peer) => hostLabel(peer, report));

@@ -6,7 +6,7 @@
 export const REDACTED = '…';
 
 /** Config settings whose values are safe to include because they contain no credentials. */
-const SETTINGS = new Set(
+const SAFE_SETTINGS = new Set(
   (
     'port host name nickname peers resume no-discovery no-port-mapping discovery eager ' +
     'conn-limit password-file min-protocol-version max-protocol-version cipher ' +
@@ -21,7 +21,7 @@ const SETTINGS = new Set(
 );
 
 /** Log fields that only contain names, addresses and numbers. */
-const FIELDS = new Set(
+const SAFE_FIELDS = new Set(
   (
     'address addresses allowed bridge chain cidr clash code connId container count device ' +
     'deviceName file from hostname id ident kind kept kilobytes masquerade mtu name names ' +
@@ -31,14 +31,16 @@ const FIELDS = new Set(
   ).split(' '),
 );
 /** Log fields that contain free text. */
-const TEXTS = new Set('error errors reason why was fault problem remedy hint message'.split(' '));
+const FREE_TEXT_FIELDS = new Set(
+  'error errors reason why was fault problem remedy hint message'.split(' '),
+);
 
 /** Matches a comma-separated list of names, numbers and paths. */
 const NAMES = /^\[?[\w.:/[\]%-]*(?:,\s*[\w.:/[\]%-]+)*\]?$/;
 const ADDRESSES = /^[\da-f.:/ ]+$/;
 /**
- * Matches one component of a name. Keys and tokens do not match because they are longer or
- * mixed-case.
+ * Matches one alphanumeric component of a name. Keys and tokens do not match, because they are too
+ * long or mix upper and lower case.
  */
 const PART = /^(?:[a-z0-9]{0,20}|[A-Z0-9]{1,16}|[A-Z][a-z]{1,15})$/;
 const isName = (text: string): boolean =>
@@ -75,7 +77,7 @@ export function redactConfigFile(text: string): string {
       .replace(/["']|^\s*- /g, '')
       .trim();
     if (name !== undefined) {
-      isKnown = SETTINGS.has(name);
+      isKnown = SAFE_SETTINGS.has(name);
       const isEmpty = value === '';
       return `${nameOnly(name)}:${isEmpty ? '' : ` ${isKnown ? nameOnly(shown) : REDACTED}`}`;
     }
@@ -112,15 +114,15 @@ function textLine(line: string): string | null {
   if (start === undefined) return null;
   const shown = fields.replace(FIELD, (_, name: string, value: string) => {
     const isQuoted = value.startsWith('"');
-    return ` ${name}=${fieldOf(name, isQuoted ? value.slice(1, -1) : value, isQuoted ? '"' : '')}`;
+    return ` ${name}=${redactField(name, isQuoted ? value.slice(1, -1) : value, isQuoted ? '"' : '')}`;
   });
   return `${start} ${redactMessage(text)}${shown}`;
 }
 
-function fieldOf(name: string, value: string, quote = ''): string {
-  const shown = TEXTS.has(name)
+function redactField(name: string, value: string, quote = ''): string {
+  const shown = FREE_TEXT_FIELDS.has(name)
     ? redactMessage(value)
-    : FIELDS.has(name)
+    : SAFE_FIELDS.has(name)
       ? nameOnly(value)
       : REDACTED;
   return `${quote}${shown}${quote}`;
@@ -130,7 +132,7 @@ function jsonLine(line: string): string | null {
   try {
     const { time, level, ...fields } = JSON.parse(line) as Record<string, unknown>;
     const shown = Object.entries(fields).map(([name, value]) => {
-      return [nameOnly(name), fieldOf(name, `${value}`)];
+      return [nameOnly(name), redactField(name, `${value}`)];
     });
     const start = { time: nameOnly(`${time}`), level: nameOnly(`${level}`) };
     return JSON.stringify({ ...start, ...Object.fromEntries(shown) });

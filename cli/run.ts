@@ -59,8 +59,8 @@ function usageError(message: string, name: string | undefined): string {
   return `${command}: ${message}; see '${command} --help'`;
 }
 
-function findCommand(word: string): Command | undefined {
-  const name = COMMAND_ALIASES.get(word) ?? word;
+function findCommand(arg: string): Command | undefined {
+  const name = COMMAND_ALIASES.get(arg) ?? arg;
   return COMMAND_GROUPS.flatMap(([, all]) => all).find((command) => command.name === name);
 }
 
@@ -70,7 +70,8 @@ async function runCommand(globals: GlobalArgs, deps: RunDeps): Promise<number> {
   const command = findCommand(name);
   if (asksForHelp(name, rest)) {
     // `launch` prints its own help, because it appends the options of `weaver`.
-    if (command?.name === 'launch') return await command.run(['--help'], contextOf(globals, deps));
+    if (command?.name === 'launch')
+      return await command.run(['--help'], createContext(globals, deps));
     return printHelp(name, globals, deps);
   }
   if (name === 'completion') {
@@ -101,17 +102,18 @@ async function runCommand(globals: GlobalArgs, deps: RunDeps): Promise<number> {
         : `did you mean 'weave ${near}'?`;
     throw new CommandFailure(EXIT.failed, `Unknown 'weave' command: ${name}; ${hint}`);
   }
-  return await command.run(rest, contextOf(globals, deps));
+  return await command.run(rest, createContext(globals, deps));
 }
 
-/** Reports whether the arguments before `--` ask for the help of the named command. */
+/** Reports whether the arguments before `--` request help for the named command. */
 function asksForHelp(name: string, words: readonly string[]): boolean {
   const args = words.includes('--') ? words.slice(0, words.indexOf('--')) : words;
   if (args.includes('--help')) return true;
   const command = findCommand(name);
   if (command === undefined && name !== 'completion') return false;
-  // Some commands have `-h NAME`, as in Weave Net 2. For them, `-h` means help only on its own, so
-  // that `weave dns-add ADDRESS -h $UNSET` still fails.
+  // Some commands have an `-h NAME` option, as in Weave Net 2. For those commands, `-h` only
+  // requests help if it is the sole argument. This ensures that `weave dns-add ADDRESS -h $UNSET`
+  // still fails.
   const takesName = command?.options?.some(([option]) => option.startsWith('-h ')) ?? false;
   return args.includes('-h') && (!takesName || words.length === 1);
 }
@@ -129,7 +131,7 @@ function printHelp(topic: string, { json }: GlobalArgs, { stdout }: RunDeps): nu
   return EXIT.ok;
 }
 
-function contextOf({ words, socket, json }: GlobalArgs, deps: RunDeps): CommandContext {
+function createContext({ words, socket, json }: GlobalArgs, deps: RunDeps): CommandContext {
   const { connect, env, host, stdout, stderr } = deps;
   return {
     router: new RouterClient(connect(socket ?? launchedEndpoint(words))),
@@ -157,20 +159,21 @@ function parseGlobalOptions(argv: readonly string[]): GlobalArgs {
   let socket: string | null = null;
   let output = 'text';
   for (let i = 0; i < argv.length; i++) {
-    const word = argv[i] as string;
-    if (word === '--') {
+    const arg = argv[i] as string;
+    if (arg === '--') {
       words.push(...argv.slice(i));
       break;
     }
-    // Ignore --local, which told Weave Net 2 not to run the command in a container.
-    if (word === '--local' && words.length === 0) continue;
-    const match = /^--(socket|output)(?:=(.*))?$/.exec(word);
+    // Ignore --local. In Weave Net 2, this option ran the command directly rather than in a
+    // container.
+    if (arg === '--local' && words.length === 0) continue;
+    const match = /^--(socket|output)(?:=(.*))?$/.exec(arg);
     if (match === null) {
-      words.push(word);
+      words.push(arg);
       continue;
     }
     const value = match[2] ?? argv[++i];
-    if (value === undefined) throw new UsageFailure(`${word} needs a value`);
+    if (value === undefined) throw new UsageFailure(`${arg} needs a value`);
     if (match[1] === 'socket') socket = value;
     else output = value;
   }

@@ -1,7 +1,7 @@
 /**
- * Formats what `weave status` prints on a terminal: a verdict, the hosts, and their problems. It
- * does not evaluate health itself. The verdict is the headline of the dashboard, and it is
- * downgraded if `weave doctor` finds a problem in the router's state that the dashboard omits.
+ * Formats the summary that `weave status` prints on a terminal: the overall health, the hosts, and
+ * their problems. The overall health is the same as in the dashboard's headline, unless the checks
+ * of `diagnoseServices` find a more severe problem.
  */
 import type { Finding } from '../api/findings.js';
 import { HEALTH_LEVELS, type HealthLevel } from '../api/host-health.js';
@@ -12,10 +12,13 @@ import { escapeUnprintable } from '../core/text.js';
 import { joinLines } from './command-interface.js';
 import { formatTable } from './table.js';
 
-/** With this many rows, the summary of a healthy network fits on a screen of 24 lines. */
+/** Maximum number of hosts to list, so that the summary of a healthy network fits in 24 lines. */
 const MAX_HOST_ROWS = 10;
 const MAX_PROBLEMS = 5;
-/** A peer can choose a nickname of 255 bytes, which would make every row wrap. */
+/**
+ * Maximum displayed length of a nickname. Nicknames can be 255 bytes long, which would make every
+ * table row wrap.
+ */
 const MAX_NICKNAME_CHARS = 48;
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT'] as const;
 const LABELS: Readonly<Record<HealthLevel, string>> = {
@@ -24,7 +27,9 @@ const LABELS: Readonly<Record<HealthLevel, string>> = {
   fault: 'FAULT',
 };
 
-/** A problem with a host or with one of the router's services, which `about` names. */
+/**
+ * A problem with a host or with one of the router's services. `about` names the host or service.
+ */
 interface Problem extends Pick<Finding, 'about' | 'text' | 'fix'> {
   readonly level: HealthLevel;
 }
@@ -47,7 +52,7 @@ export function statusSummary(
     .map(
       ({ state, ...rest }): Problem => ({ ...rest, level: state === 'fault' ? state : 'warning' }),
     );
-  // The router repeats some findings among its warnings.
+  // Remove duplicates, because the router also reports some of the service problems as warnings.
   const otherProblems = hostProblems.filter(
     ({ text }) => !serviceProblems.some((problem) => text.includes(problem.text)),
   );
@@ -75,7 +80,10 @@ function verdict(summary: Overview['summary'], serviceProblems: readonly Problem
   return `${LABELS[worst.level]}: ${summary.text}${suffix}`;
 }
 
-/** Lists this host, then the hosts that need attention, and counts those that do not fit. */
+/**
+ * Formats the host table, with this host first and then the hosts that need attention. Hosts that
+ * do not fit are summarised in a final line.
+ */
 function hostTable({ hosts }: Overview): string[] {
   const isConnected = ({ state }: OverviewHost): number => Number(state === 'connected');
   const others = hosts.slice(1).sort((a, b) => worstFirst(a, b) || isConnected(a) - isConnected(b));

@@ -5,11 +5,15 @@ import { ApiResponseError, RouterUnreachableError } from '../api/transport.js';
 import { WorkloadEndpoints } from '../api/workloads.js';
 import type { CommandContext } from './command-interface.js';
 
-/** Delay before printing an explanation. The initial IPAM consensus usually finishes sooner. */
+/**
+ * How long to wait for an address before explaining the delay. The initial IPAM consensus usually
+ * finishes sooner.
+ */
 const EXPLAIN_AFTER_MS = 3_000;
 
 /**
- * Awaits a request that is already in flight, and prints the pending IPAM problems if it is slow.
+ * Waits for a request that allocates addresses. If the request is slow, prints the IPAM problems
+ * that are blocking it.
  */
 export async function awaitAddressAllocation<T>(
   context: CommandContext,

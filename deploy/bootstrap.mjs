@@ -1,8 +1,8 @@
 #!/usr/bin/env node
 /**
- * Entry point of `npm start`, `npm test` and `npm run bench`, `soak`, `package` and `release`. Installs missing
- * tools and packages, builds, and runs the compiled program. It is plain JavaScript, because nothing
- * is installed or built yet.
+ * Entry point of `npm start`, `npm test` and the `bench`, `soak`, `package` and `release` scripts.
+ * It installs missing tools and packages, builds the project, and runs the compiled program. This
+ * file is plain JavaScript because it runs before anything is installed or built.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
@@ -39,7 +39,7 @@ async function requireCurrentNode() {
   const { engines, cpu } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
   if (!cpu.includes(process.arch)) {
     const why = `This Node binary is for ${process.arch}, but Weave Net supports only ${cpu.join(' and ')}`;
-    fail(`${why}. On a Raspberry Pi, install the 64-bit system.`);
+    fail(`${why}. On a Raspberry Pi, install the 64-bit operating system.`);
   }
   if (major > 20 || (major === 20 && minor >= 19)) return;
   const tooOld = `Node ${process.versions.node} is too old; this program needs ${engines.node}.`;
@@ -60,7 +60,10 @@ async function installAndBuild() {
   if (!build()) fail('The build failed; see the errors above.');
 }
 
-/** Installs the tools that the selected test files declare. Large tools need the user's consent. */
+/**
+ * Installs the tools that the selected test files require. Large tools are only installed with the
+ * user's consent.
+ */
 async function installTestTools(args) {
   const runner = join(root, 'dist/test/runner');
   const { parseRunOptions, UsageError } = await import(join(runner, 'run-options.js'));
@@ -81,24 +84,26 @@ async function installTestTools(args) {
     ...requiredPackages(names, 'large'),
     ...(needsAegis && PACKAGE_TOOLS),
     ...(names.includes('cross-compiler') && CROSS_TOOLS),
-    // systemd would start a service once it is installed, and some of them change the firewall.
+    // Skip packages that contain services if systemd is running. systemd would start those
+    // services, and some of them change the firewall.
     ...(!existsSync('/run/systemd/system') && requiredPackages(names, 'service')),
   };
   const hasConsent = options.yes || !['', '0', 'false'].includes(process.env.CI ?? '');
   const withLarge = options.allTools && (hasConsent || (await confirmInstall(large)));
-  if (options.allTools && !withLarge) console.error('Tests that need them will be skipped.');
+  if (options.allTools && !withLarge)
+    console.error('Tests that need these packages will be skipped.');
   installTools(withLarge ? { ...small, ...large } : small);
   if (withLarge && needsAegis) buildAegis();
 }
 
 /**
- * Compiles AEGIS-256 for packages, package tests and benchmarks. If this fails, the router uses
- * AES-GCM.
+ * Compiles the AEGIS-256 library, which the packages, package tests and benchmarks use. If
+ * compilation fails, the router falls back to AES-GCM.
  */
 function buildAegis() {
   const script = join(root, 'deploy/package/libaegis.sh');
   const { status } = spawnSync('sh', [script, join(root, 'dist')], { stdio: 'inherit' });
-  if (status !== 0) console.error('Continuing without the cipher AEGIS-256.');
+  if (status !== 0) console.error('Continuing without the AEGIS-256 cipher.');
 }
 
 function runBuilt(script, args) {
@@ -177,12 +182,12 @@ test/README.md has the details.`;
 const HELP = { start: START_HELP, stop: STOP_HELP, test: TEST_HELP };
 
 const [name, ...others] = rest;
-const asksHelp = rest.some((word) => word === '--help' || word === '-h');
+const asksHelp = rest.some((arg) => arg === '--help' || arg === '-h');
 if (asksHelp && Object.hasOwn(HELP, verb)) {
   console.log(HELP[verb]);
   process.exit();
 }
-if (rest.some((word) => /^weave-[\w-]{32,}$/.test(word))) {
+if (rest.some((arg) => /^weave-[\w-]{32,}$/.test(arg))) {
   fail(
     'Do not pass the token as an argument, because other users of this host could see it in the process list. Omit it, and you will be prompted for it.',
   );
@@ -196,8 +201,8 @@ if (asksHelp) {
     rest,
   );
 } else if (verb === 'start') {
-  // Without `--`, npm turns `npm start --demo` into an environment variable. Honour it, so that a
-  // real router is not launched by mistake.
+  // Without `--`, npm turns the option in `npm start --demo` into an environment variable. Check
+  // that variable too, so that a real router is not launched by mistake.
   const flags = ['demo', 'keep'].filter((flag) => process.env[`npm_config_${flag}`] === 'true');
   const args = [...rest, ...flags.map((flag) => `--${flag}`)];
   const host = inspectHost();
@@ -211,7 +216,8 @@ if (asksHelp) {
   if (mode === 'router') runBuilt('deploy/start.js', args);
   process.exit(await runDemo(root, { inUserNamespace, keep: args.includes('--keep') }));
 } else if (verb === 'stop') {
-  // An existing build is used as it is, so that a compile error cannot keep the router running.
+  // Do not rebuild if a build exists, so that a compile error cannot prevent the user from stopping
+  // the router.
   if (!existsSync(join(root, 'dist/deploy/stop.js'))) {
     if (rest.length === 0 && !existsSync('/run/weave')) {
       console.log('Weave Net is not running.');

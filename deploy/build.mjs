@@ -1,7 +1,8 @@
 #!/usr/bin/env node
 /**
- * `npm run build`: compiles to `dist/` and bundles each thread into one file. Does nothing if no source
- * has changed since the last successful build. It is plain JavaScript, because it builds the rest.
+ * Implements `npm run build`, which compiles the project to `dist/` and bundles the code of each
+ * router thread into one file. It does nothing if no source file has changed since the last
+ * successful build. This file is plain JavaScript because it runs before the compiler.
  */
 import { spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
@@ -21,10 +22,10 @@ import { fileURLToPath } from 'node:url';
 
 const projectRoot = dirname(dirname(fileURLToPath(import.meta.url)));
 const dist = join(projectRoot, 'dist');
-/** Contains the digest of the sources from which `dist/` was built. */
+/** Path of the file that stores the digest of the sources from which `dist/` was built. */
 const STAMP = join(dist, '.sources');
 
-/** Other files that affect the build output. */
+/** Configuration files that affect the build output, in addition to the sources. */
 const SETTINGS = ['tsconfig.json', 'package-lock.json', 'deploy/build.mjs'];
 /** Executables to link into node_modules/.bin. Users may also link them into their PATH. */
 const PROGRAMS = {
@@ -38,14 +39,16 @@ const DASHBOARD = 'dashboard/browser';
 
 function sources() {
   const { include } = JSON.parse(readFileSync(join(projectRoot, 'tsconfig.json'), 'utf8'));
-  const inFolder = (folder) =>
-    readdirSync(join(projectRoot, folder), { recursive: true, encoding: 'utf8' })
+  const listDirectory = (directory) =>
+    readdirSync(join(projectRoot, directory), { recursive: true, encoding: 'utf8' })
       .filter((name) => /\.(ts|json|html|css)$/.test(name))
-      .map((name) => join(folder, name));
-  return include.filter((folder) => existsSync(join(projectRoot, folder))).flatMap(inFolder);
+      .map((name) => join(directory, name));
+  return include
+    .filter((directory) => existsSync(join(projectRoot, directory)))
+    .flatMap(listDirectory);
 }
 
-function digestOf(files) {
+function computeDigest(files) {
   const hash = createHash('sha256').update(process.version);
   for (const file of [...files, ...SETTINGS].sort()) {
     const { size, mtimeMs } = statSync(join(projectRoot, file));
@@ -56,14 +59,14 @@ function digestOf(files) {
 
 /**
  * Deletes compiled files whose sources no longer exist, so that deleted tests do not keep running.
- * @param folder The build output directory.
+ * @param directory The build output directory.
  * @param files The source files, relative to the project root.
  */
-export function removeOrphans(folder, files) {
+export function removeOrphans(directory, files) {
   const known = new Set(files.map((file) => file.replace(/\.ts$/, '.js')));
-  for (const name of readdirSync(folder, { recursive: true, encoding: 'utf8' })) {
+  for (const name of readdirSync(directory, { recursive: true, encoding: 'utf8' })) {
     const isCompiled = /\.(js|js\.map|json)$/.test(name);
-    if (isCompiled && !known.has(name.replace(/\.map$/, ''))) rmSync(join(folder, name));
+    if (isCompiled && !known.has(name.replace(/\.map$/, ''))) rmSync(join(directory, name));
   }
 }
 
@@ -74,14 +77,16 @@ function runStep(program, args) {
 }
 
 /**
- * Links the executables into node_modules/.bin, where `npx weave` looks first. Declaring them as
- * `bin` in package.json would make npx check its cache for the whole project on every call.
+ * Links the executables into node_modules/.bin, where `npx weave` looks first. They are not
+ * declared as `bin` in package.json, because npx would then check its cache for the whole project
+ * on every call.
  */
 function linkPrograms() {
-  const folder = join(projectRoot, 'node_modules/.bin');
+  const directory = join(projectRoot, 'node_modules/.bin');
   for (const [name, program] of Object.entries(PROGRAMS)) {
-    const [file, link] = [join(dist, program), join(folder, name)];
-    // After `sudo npm start` these files belong to root, so change them only if necessary.
+    const [file, link] = [join(dist, program), join(directory, name)];
+    // Only change the mode and the link if necessary. After `sudo npm start`, these files belong to
+    // root and other users cannot modify them.
     if ((statSync(file).mode & 0o777) !== 0o755) chmodSync(file, 0o755);
     if (existsSync(link) && realpathSync(link) === realpathSync(file)) continue;
     rmSync(link, { force: true });
@@ -98,7 +103,7 @@ export function build() {
 
 function compile() {
   const files = sources();
-  const digest = digestOf(files);
+  const digest = computeDigest(files);
   if (existsSync(STAMP) && readFileSync(STAMP, 'utf8') === digest) return true;
   console.error('Building …');
   rmSync(STAMP, { force: true });

@@ -1,10 +1,10 @@
 /**
- * The second build step. Bundles the router and its worker thread into one file each, which saves
- * 20 MB of memory and a third of the startup CPU time. It also bundles the dashboard for browsers.
- * The CLI would not benefit and is not bundled.
+ * The second build step. It bundles the router and its worker thread into one file each, which
+ * saves 20 MB of memory and a third of the startup CPU time. It also bundles the dashboard for
+ * browsers. The CLI is not bundled, because it would not benefit.
  *
- * The input is the TypeScript source, because the compiler rewrites only changed files, so a
- * compiled entry point may already be a stale bundle.
+ * The bundles are built from the TypeScript sources. The compiler only rewrites files that have
+ * changed, so a compiled entry point may still be the bundle from a previous build.
  */
 import { copyFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -14,7 +14,10 @@ import { build } from 'esbuild';
 const dist = dirname(dirname(fileURLToPath(import.meta.url)));
 const root = dirname(dist);
 
-/** CommonJS libraries in a bundle call `require`, which an ES module does not have. */
+/**
+ * Code that defines `require` at the top of each bundle. Bundled CommonJS libraries call `require`,
+ * which is not available in ES modules.
+ */
 const REQUIRE =
   "import { createRequire as requireOfBundle } from 'node:module';" +
   'const require = requireOfBundle(import.meta.url);';

@@ -46,7 +46,10 @@ export const CROSS_TOOLS =
         'x86_64-linux-gnu-gcc': 'gcc-x86-64-linux-gnu',
         '/usr/x86_64-linux-gnu/include/string.h': 'libc6-dev-amd64-cross',
       };
-/** Other overlay networks, which `npm run bench` compares with this one. */
+/**
+ * The competing overlays that `npm run bench` compares with Weave Net, and the tools that they
+ * need.
+ */
 export const BENCH_PEERS = {
   tincd: 'tinc',
   openvpn: 'openvpn',
@@ -59,12 +62,12 @@ export const BENCH_PEERS = {
 };
 
 /** How long to wait for the dpkg lock, in seconds. */
-const LOCK_S = 600;
+const LOCK_TIMEOUT_SECONDS = 600;
 
 function isInstalled(program) {
   if (program.startsWith('/')) return existsSync(program);
-  const places = `${process.env.PATH ?? ''}:/usr/sbin:/sbin`.split(':');
-  return places.some((place) => place !== '' && existsSync(join(place, program)));
+  const directories = `${process.env.PATH ?? ''}:/usr/sbin:/sbin`.split(':');
+  return directories.some((directory) => directory !== '' && existsSync(join(directory, program)));
 }
 
 /** Returns the packages in `names` that are available in this Debian release. */
@@ -74,22 +77,24 @@ function availablePackages(names) {
   return names.filter((name) => stdout.split('\n').includes(`Package: ${name}`));
 }
 
-/** Returns the Debian packages of those programs in `tools` that are not installed. */
+/** Returns the Debian packages that provide the missing programs in `tools`. */
 function missingPackages(tools) {
   const missing = Object.keys(tools).filter((tool) => !isInstalled(tool));
   return [...new Set(missing.map((tool) => tools[tool]))];
 }
 
 /**
- * Lists the packages that `installTools` would install, and asks the user for consent. Returns true
- * without asking if it would install nothing, and false if there is no terminal to ask on.
+ * Lists the packages that `installTools` would install, and asks the user for confirmation. Returns
+ * true without asking if nothing would be installed. Returns false if stdin is not a terminal.
  */
 export async function confirmInstall(tools) {
   const wanted = missingPackages(tools);
   if (wanted.length === 0 || !isInstalled('apt-get') || process.getuid?.() !== 0) return true;
   console.error(`These tests need Debian packages that may be large: ${wanted.join(' ')}`);
   if (!process.stdin.isTTY) {
-    console.error('There is no terminal to ask on. To install them, add the option --yes.');
+    console.error(
+      'Cannot ask for confirmation without a terminal. To install these packages, add --yes.',
+    );
     return false;
   }
   const terminal = createInterface({ input: process.stdin, output: process.stderr });
@@ -123,7 +128,13 @@ export function installTools(tools) {
   const env = { ...process.env, DEBIAN_FRONTEND: 'noninteractive' };
   const quiet = { env, stdio: ['ignore', 'ignore', 'inherit'] };
   spawnSync('apt-get', ['update', '-qq'], quiet);
-  const options = ['-y', '-qq', '--no-install-recommends', '-o', `DPkg::Lock::Timeout=${LOCK_S}`];
+  const options = [
+    '-y',
+    '-qq',
+    '--no-install-recommends',
+    '-o',
+    `DPkg::Lock::Timeout=${LOCK_TIMEOUT_SECONDS}`,
+  ];
   spawnSync('apt-get', ['install', ...options, ...availablePackages(wanted)], quiet);
   const rest = missingPackages(tools);
   if (rest.length > 0) console.error(`Continuing without ${rest.join(', ')}.`);

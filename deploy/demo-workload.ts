@@ -12,7 +12,9 @@ import { connect, createServer } from 'node:net';
 const PORT = 5201;
 const PROBES = 5;
 const PROBE_TIMEOUT_MS = 500;
-/** The server may still be starting, so this many probes may go unanswered. */
+/**
+ * Maximum number of unanswered probes. Some are expected, because the server may still be starting.
+ */
 const MAX_LOST_PROBES = 40;
 const STREAM_MS = 3_000;
 const CHUNK = Buffer.alloc(256 * 1024);
@@ -23,7 +25,8 @@ function serve(): void {
   const sink = createServer({ allowHalfOpen: true }, (socket) => {
     socket.on('end', () => socket.end(`${socket.bytesRead}`)).resume();
   });
-  // A client that gets an echo can rely on the TCP port being open.
+  // Bind the UDP socket last, so that a client that receives an echo knows that the TCP port is
+  // open too.
   sink.listen(PORT, '0.0.0.0', () => echo.bind(PORT));
 }
 
@@ -31,7 +34,7 @@ async function medianRttMs(address: string): Promise<number> {
   const socket = createSocket('udp4');
   const samples: number[] = [];
   for (let sent = 0; samples.length < PROBES; sent++) {
-    if (sent - samples.length > MAX_LOST_PROBES) throw new Error(`${address} does not reply`);
+    if (sent - samples.length > MAX_LOST_PROBES) throw new Error(`no reply from ${address}`);
     const startedMs = performance.now();
     socket.send(`${sent}`, PORT, address);
     const signal = AbortSignal.timeout(PROBE_TIMEOUT_MS);

@@ -41,14 +41,14 @@ type Host = (typeof HOSTS)[number];
 type Argv = readonly [program: string, ...args: string[]];
 
 const UNDERLAY = { host1: '192.0.2.1', host2: '192.0.2.2' };
-const fileOf = (host: Host, name: string): string => join('/run', host, name);
+const hostFilePath = (host: Host, name: string): string => join('/run', host, name);
 
 /** Returns the command's output, and throws if the command fails. */
 async function run(...[program, ...args]: Argv): Promise<string> {
   return (await promisify(execFile)(program, args)).stdout.trimEnd();
 }
 
-/** Returns the command that runs one of our programs in a network namespace. */
+/** Returns the command line that runs a script from `dist/` in a network namespace. */
 function nodeIn(netns: string, script: string, ...args: string[]): Argv {
   const argv: Argv = [process.execPath, join(dist, script), ...args];
   return netns === 'host1' ? argv : ['ip', 'netns', 'exec', netns, ...argv];
@@ -59,14 +59,15 @@ function background([program, ...args]: Argv, output: number | 'ignore' = 'ignor
 }
 
 const weave = (host: Host, ...args: string[]): Promise<string> =>
-  run(...nodeIn(host, 'cli/weave.js', `--socket=${fileOf(host, 'weave.sock')}`, ...args));
+  run(...nodeIn(host, 'cli/weave.js', `--socket=${hostFilePath(host, 'weave.sock')}`, ...args));
 
 const workload = (netns: string, ...args: string[]): Argv =>
   nodeIn(netns, 'deploy/demo-workload.js', ...args);
 
 /**
- * Mounts a private /run and /etc. The routers must neither read this machine's settings nor edit
- * its files, so the new /etc links to every entry of the real one except those that routers use.
+ * Mounts a private /run and /etc, so that the routers cannot read this machine's settings or edit
+ * its files. The new /etc has a symlink to each entry of the real /etc, except for the entries that
+ * routers use.
  */
 async function isolateFiles(): Promise<void> {
   await run('mount', '-t', 'tmpfs', 'tmpfs', '/run');
@@ -94,23 +95,23 @@ async function createHosts(): Promise<void> {
   }
 }
 
-/** Starts a router, and resolves once it has a connection to the other one. */
+/** Starts a router and waits until it is connected to the other router. */
 async function startRouter(host: Host, password: string): Promise<void> {
-  mkdirSync(fileOf(host, ''));
-  writeFileSync(fileOf(host, 'password'), `${password}\n`, { mode: 0o600 });
+  mkdirSync(hostFilePath(host, ''));
+  writeFileSync(hostFilePath(host, 'password'), `${password}\n`, { mode: 0o600 });
   const options = [
     `--name=82:00:00:00:00:0${HOSTS.indexOf(host) + 1}`,
     `--nickname=${host}`,
-    `--password-file=${fileOf(host, 'password')}`,
-    `--db-prefix=${fileOf(host, 'weave')}`,
-    `--socket=${fileOf(host, 'weave.sock')}`,
+    `--password-file=${hostFilePath(host, 'password')}`,
+    `--db-prefix=${hostFilePath(host, 'weave')}`,
+    `--socket=${hostFilePath(host, 'weave.sock')}`,
     ...['--docker-api=', '--plugin=false', '--proxy=false'],
     ...(host === 'host2' ? [UNDERLAY.host1] : []),
   ];
-  const log = fileOf(host, 'weave.log');
+  const log = hostFilePath(host, 'weave.log');
   const child = background(nodeIn(host, 'router/main.js', ...options), openSync(log, 'w'));
   const router = new RouterClient(
-    httpTransport([{ kind: 'unix', path: fileOf(host, 'weave.sock') }]),
+    httpTransport([{ kind: 'unix', path: hostFilePath(host, 'weave.sock') }]),
   );
   const deadlineMs = performance.now() + CONNECT_TIMEOUT_MS;
   while (child.exitCode === null && performance.now() < deadlineMs) {
@@ -158,7 +159,9 @@ async function demo(server: Server | undefined): Promise<void> {
   console.log(`\nFrom client (${client}) to web (${web}), over the encrypted overlay:`);
   console.log(await run(...workload('client', 'measure', web)));
   if (server === undefined) {
-    console.log('\nThe demo is over. To explore its dashboard, run: npm start -- --demo --keep');
+    console.log(
+      '\nThe demo has finished. To explore its dashboard, run: npm start -- --demo --keep',
+    );
     process.exit(0);
   }
   background(workload('client', 'trickle', web));
@@ -166,7 +169,8 @@ async function demo(server: Server | undefined): Promise<void> {
   console.log(`\nDashboard:   http://127.0.0.1:${port}\nPress Ctrl+C to remove the two hosts.`);
 }
 
-// Outside its own namespaces, the demo would mount over this machine's /run.
+// Refuse to run outside the demo's private namespaces, because the demo would mount over this
+// machine's /run.
 if (process.pid !== 1 || process.send === undefined) {
   console.error('Start the demo with: npm start -- --demo');
   process.exit(1);

@@ -7,7 +7,9 @@ import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync } from 'node:f
 import { dirname, join } from 'node:path';
 import { createInterface } from 'node:readline';
 
-/** How long npm may go without receiving a response before the registry is pinged. */
+/**
+ * How long to wait for npm's first HTTP response before checking whether the registry is reachable.
+ */
 const SILENCE_MS = 8_000;
 /** Timeout for the registry ping. */
 const ANSWER_MS = 15_000;
@@ -17,18 +19,24 @@ const PROGRESS_MS = 5_000;
 const NODE_VERSION = '22';
 
 /**
- * Installs a current Node for this project only, and returns its path. Returns null if the registry
- * is unreachable or has no build for this architecture.
+ * Installs a current version of Node inside this project, and returns the path of its binary.
+ * Returns null if the npm registry is unreachable or has no build for this architecture.
  */
 export async function installNode(root) {
   const name = `node-linux-${process.arch}`;
-  // `npm install` does not prune hidden directories.
-  const folder = join(root, 'node_modules/.node');
-  const node = join(folder, 'node_modules', name, 'bin/node');
+  // Use a hidden directory, because `npm install` does not prune those.
+  const directory = join(root, 'node_modules/.node');
+  const node = join(directory, 'node_modules', name, 'bin/node');
   if (!existsSync(node)) {
-    mkdirSync(folder, { recursive: true });
+    mkdirSync(directory, { recursive: true });
     const quiet = ['--no-audit', '--no-fund', '--fetch-retries=1', '--loglevel=error'];
-    const child = npm(root, ['install', '--prefix', folder, ...quiet, `${name}@${NODE_VERSION}`]);
+    const child = npm(root, [
+      'install',
+      '--prefix',
+      directory,
+      ...quiet,
+      `${name}@${NODE_VERSION}`,
+    ]);
     child.stderr.pipe(process.stderr);
     await new Promise((resolve) => child.once('error', resolve).once('close', resolve));
     if (!existsSync(node)) return null;
@@ -63,8 +71,10 @@ function readPackages(path) {
 function npm(root, args) {
   // Run npm with the system's Node, because Debian's npm cannot find its modules under any other
   // Node.
-  const folders = (process.env.PATH ?? '').split(':');
-  const path = folders.filter((folder) => folder !== join(root, 'node_modules/.bin')).join(':');
+  const directories = (process.env.PATH ?? '').split(':');
+  const path = directories
+    .filter((directory) => directory !== join(root, 'node_modules/.bin'))
+    .join(':');
   const env = { ...process.env, PATH: path };
   return spawn('npm', args, { cwd: root, env, stdio: ['ignore', 'ignore', 'pipe'] });
 }
@@ -99,17 +109,17 @@ export async function installPackages(root, silenceMs = SILENCE_MS, answerMs = A
   // Include dev dependencies explicitly, because NODE_ENV=production would omit the compiler.
   const child = npm(root, ['install', '--include=dev', ...quiet]);
   const messages = [];
-  let answers = 0;
+  let responses = 0;
   createInterface({ input: child.stderr }).on('line', (line) => {
     if (!line.startsWith('npm http ')) messages.push(line);
-    else if (/ [2-5]\d\d /.test(line)) answers += 1;
+    else if (/ [2-5]\d\d /.test(line)) responses += 1;
   });
   const progress = setInterval(() => {
-    if (answers > 0) console.error(`  ${answers} files fetched`);
+    if (responses > 0) console.error(`  ${responses} files fetched`);
   }, PROGRESS_MS);
   let unreachable = false;
   const watch = setTimeout(async () => {
-    if (answers > 0 || (await registryAnswers(root, answerMs)) || answers > 0) return;
+    if (responses > 0 || (await registryAnswers(root, answerMs)) || responses > 0) return;
     unreachable = true;
     child.kill('SIGKILL');
   }, silenceMs);
@@ -124,7 +134,7 @@ export async function installPackages(root, silenceMs = SILENCE_MS, answerMs = A
   clearTimeout(watch);
   if (unreachable) {
     return (
-      'Packages are missing, and the npm registry does not answer. Check the network, or select ' +
+      'Packages are missing, and the npm registry is not responding. Check the network, or select ' +
       'another registry: `npm config set registry URL` (`npm config get registry` shows the current one).'
     );
   }

@@ -27,16 +27,18 @@ async function listenForBrowsers() {
 
 /** Runs the demo and returns its exit code. */
 export async function runDemo(root, { inUserNamespace, keep }) {
-  // A socket stays in the network namespace where it was created, so the demo can use this one to
-  // accept connections from the user's browser.
+  // Open the listening socket here and pass it to the demo. A socket stays in the network namespace
+  // in which it was created, so the user's browser can reach it.
   const server = keep ? await listenForBrowsers() : undefined;
   const argv = [process.execPath, join(root, 'dist/deploy/demo.js')];
-  // Settings for a real router must not apply to the routers of the demo.
+  // Remove the WEAVE_* variables, so that settings meant for a real router do not affect the demo's
+  // routers.
   const variables = Object.entries(process.env).filter(([name]) => !name.startsWith('WEAVE_'));
   const child = spawn('unshare', [...unshareOptions(inUserNamespace), ...argv], {
     env: Object.fromEntries(variables),
     stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
-    // Ctrl+C must reach only this process. The demo exits when the IPC channel closes.
+    // Detach the demo, so that Ctrl+C only reaches this process. The demo exits when the IPC
+    // channel closes.
     detached: true,
   });
   child.once('message', () => child.send('start', server, () => server?.close()));

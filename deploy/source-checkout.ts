@@ -1,4 +1,4 @@
-/** Runs `weave` commands for `npm start` and `npm stop`, where `weave` is not in the user's PATH. */
+/** Runs `weave` commands for `npm start` and `npm stop`, when `weave` is not on the PATH. */
 import { httpTransport } from '../api/io/http-transport.js';
 import { candidateApiAddresses } from '../api/router-address.js';
 import { RouterClient } from '../api/router-client.js';
@@ -6,7 +6,9 @@ import type { CommandContext } from '../cli/command-interface.js';
 import { toCommandFailure } from '../cli/exit.js';
 import { createHostActions } from '../cli/io/host.js';
 
-/** Rewrites the commands in a message so that they work when pasted in a source checkout. */
+/**
+ * Prefixes the `weave` commands in a message with `npx`, so that they work in a source checkout.
+ */
 const withNpx = (text: string): string => text.replace(/(^ +|'|-> )(weave [a-z])/gm, '$1npx $2');
 
 /**
@@ -16,7 +18,8 @@ const withNpx = (text: string): string => text.replace(/(^ +|'|-> )(weave [a-z])
 export function checkoutContext(socket: string | null): CommandContext {
   return {
     router: new RouterClient(httpTransport(candidateApiAddresses(socket, process.env))),
-    // The callers print their own summary, with or without a terminal.
+    // Disable the interactive output of commands, because `npm start` and `npm stop` print their
+    // own summary.
     host: { ...createHostActions(), isTerminal: false },
     stdout: (text) => process.stdout.write(text),
     note: (text) => console.error(withNpx(text)),
@@ -26,7 +29,10 @@ export function checkoutContext(socket: string | null): CommandContext {
   };
 }
 
-/** Runs a program's main function, and reports its failure as `weave` would. */
+/**
+ * Runs a program's main function. If it fails, prints the error and sets the exit code in the same
+ * way as the `weave` command.
+ */
 export async function runMain(main: () => Promise<number>): Promise<void> {
   // As in cli/main.ts, make new files world-readable regardless of root's umask. Secret files set
   // their own mode.

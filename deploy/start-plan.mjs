@@ -7,28 +7,36 @@ import { closeSync, openSync, readFileSync } from 'node:fs';
 import { unshareOptions } from './run-demo.mjs';
 import { findProgram, installAdvice, packageManager } from './start-tools.mjs';
 
-/** The bit number in a capability set. Source: capabilities(7). */
+/** The bit number of CAP_NET_ADMIN in a capability set. Source: capabilities(7). */
 const CAP_NET_ADMIN = 12n;
 
-/** Sysctls that restrict user namespaces, each with the value that blocks them and a fix. */
+/**
+ * Sysctls that restrict user namespaces, each with a value that blocks them and a value that allows
+ * them.
+ */
 const USER_NAMESPACE_SYSCTLS = [
   { key: 'kernel.apparmor_restrict_unprivileged_userns', blocking: '1', allowing: '0' },
   { key: 'kernel.unprivileged_userns_clone', blocking: '0', allowing: '1' },
   { key: 'user.max_user_namespaces', blocking: '0', allowing: '1000' },
 ];
 
-/** sudo resets PATH, which would hide a Node that a version manager installed. */
+/**
+ * The sudo command to suggest. It preserves PATH, because sudo would otherwise not find a Node
+ * binary that was installed by a version manager.
+ */
 const SUDO = 'sudo env "PATH=$PATH"';
 
-const quote = (word) =>
-  /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+const quote = (arg) => (/^[\w@%+=:,./-]+$/.test(arg) ? arg : `'${arg.replaceAll("'", "'\\''")}'`);
 
-/** Returns the command that repeats `npm start` as root. A password argument is not echoed. */
+/**
+ * Returns the command that reruns `npm start` as root. Any password in the arguments is replaced by
+ * a placeholder.
+ */
 function asRoot(args) {
-  const shown = args.map((word, i) =>
+  const shown = args.map((arg, i) =>
     /^--?password$/.test(args[i - 1] ?? '')
       ? 'PASSWORD'
-      : quote(word.replace(/^(--?password=).+/s, '$1PASSWORD')),
+      : quote(arg.replace(/^(--?password=).+/s, '$1PASSWORD')),
   );
   return [SUDO, 'npm start', ...(args.length === 0 ? [] : ['--', ...shown])].join(' ');
 }
@@ -51,7 +59,10 @@ function tunError() {
   }
 }
 
-/** Creates the demo's namespaces and mounts, and discards them. Returns the error, or null. */
+/**
+ * Tests whether the demo's namespaces and mounts can be created. Returns an error message, or null
+ * on success.
+ */
 function namespaceError(inUserNamespace) {
   const mounts = 'mount -t tmpfs tmpfs /run && mount -t sysfs sysfs /sys';
   const argv = [...unshareOptions(inUserNamespace), 'sh', '-c', mounts];
@@ -59,7 +70,9 @@ function namespaceError(inUserNamespace) {
   return status === 0 ? null : (error?.message ?? stderr.trim().split('\n')[0]);
 }
 
-/** Collects the facts that `planStart` needs, without changing the machine. */
+/**
+ * Collects the information about this host that `planStart` needs. Makes no changes to the host.
+ */
 export function inspectHost() {
   const [, capabilities] = /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8'));
   return {
@@ -78,7 +91,7 @@ function tunProblem({ tunError, isRoot }, args) {
   const sudo = isRoot ? '' : 'sudo ';
   if (tunError === 'EACCES' && !isRoot) {
     return (
-      'This user may not open /dev/net/tun. Most distributions allow it. Run either command:\n' +
+      'This user does not have permission to open /dev/net/tun, although most distributions grant it. Run one of these commands:\n' +
       `    sudo chmod 666 /dev/net/tun\n    ${asRoot(args)}`
     );
   }
@@ -112,10 +125,13 @@ function planNamespaces(host) {
   return { problem: lines.join('\n') };
 }
 
-/** Explains why this process may not launch a router, or returns null if it may. */
+/**
+ * Returns a message if this process lacks the privileges to launch a router, or null if it has
+ * them.
+ */
 function privilegeProblem({ isRoot, hasNetAdmin }, args) {
   if (!isRoot) {
-    // The token arrives on standard input, so only the second half of the pipeline needs sudo.
+    // The join token is piped to standard input, so only the command after the pipe needs sudo.
     const pipe = args[0] === 'join' ? 'echo TOKEN | ' : '';
     return (
       'A router on this host needs root, because it creates a bridge and a TAP device. To launch one:\n' +
@@ -137,14 +153,14 @@ function privilegeProblem({ isRoot, hasNetAdmin }, args) {
  */
 export function planStart(host, args) {
   const asksDemo = args.includes('--demo');
-  const demoArgs = args.filter((word) => word === '--demo' || word === '--keep');
-  const routerArgs = args.filter((word) => !demoArgs.includes(word));
+  const demoArgs = args.filter((arg) => arg === '--demo' || arg === '--keep');
+  const routerArgs = args.filter((arg) => !demoArgs.includes(arg));
   const impossible = (...problems) => ({
     mode: 'impossible',
     messages: [...problems.filter(Boolean), 'Nothing was started or changed.'],
   });
   if (demoArgs.length > 0 && (!asksDemo || routerArgs.length > 0)) {
-    return impossible('Usage of the demo: npm start -- --demo [--keep]');
+    return impossible('Demo usage: npm start -- --demo [--keep]');
   }
   const privilege = asksDemo ? null : privilegeProblem(host, args);
   const tun = tunProblem(host, args);

@@ -1,16 +1,20 @@
 /**
- * Finds the programs that `npm start` needs. For the demo, it can unpack them from Debian packages
- * without root. Otherwise it names the command that installs them on this distribution.
+ * Finds the programs that `npm start` needs. For the demo, missing programs can be unpacked from
+ * Debian packages without root. In all other cases, the user is shown the command that installs
+ * them on this distribution.
  */
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readdirSync, realpathSync, rmSync, writeFileSync } from 'node:fs';
 
 import { join } from 'node:path';
 
-/** The PATH of an ordinary user often lacks the directories that contain `ip` and `nft`. */
+/**
+ * Returns the directories to search for programs. The sbin directories are added, because they
+ * contain `ip` and `nft` but are often missing from an unprivileged user's PATH.
+ */
 const searchPath = () => `${process.env.PATH ?? ''}:/usr/sbin:/sbin`.split(':').filter(Boolean);
 
-/** Install commands, by the program that identifies the package manager. */
+/** The install command of each package manager, keyed by the package manager's executable. */
 const INSTALL_COMMANDS = {
   'apt-get': (sudo) => `${sudo}apt-get update && ${sudo}apt-get install`,
   dnf: (sudo) => `${sudo}dnf install`,
@@ -19,7 +23,10 @@ const INSTALL_COMMANDS = {
   apk: (sudo) => `${sudo}apk add`,
 };
 
-/** The package that contains each program, with exceptions by package manager. */
+/**
+ * The package that provides each program. `usual` is the default, and the other keys override it
+ * for specific package managers.
+ */
 const PACKAGES = {
   nft: { usual: 'nftables' },
   ip: { usual: 'iproute2', dnf: 'iproute' },
@@ -27,7 +34,7 @@ const PACKAGES = {
   mount: { usual: 'util-linux', 'apt-get': 'mount', apk: 'mount' },
 };
 
-const packagesOf = (programs, manager) => [
+const listPackages = (programs, manager) => [
   ...new Set(programs.map((name) => PACKAGES[name][manager] ?? PACKAGES[name].usual)),
 ];
 
@@ -42,9 +49,9 @@ export function packageManager() {
   return Object.keys(INSTALL_COMMANDS).find((name) => findProgram(name) !== null) ?? null;
 }
 
-/** Names the missing programs and the command that installs them. */
+/** Returns a message that lists the missing programs and the command that installs them. */
 export function installAdvice(programs, { packageManager: manager, isRoot }) {
-  const packages = packagesOf(programs, manager).join(' ');
+  const packages = listPackages(programs, manager).join(' ');
   const missing = `Required programs are missing: ${programs.join(', ')}.`;
   if (manager === null) {
     return `${missing} Install these packages with this system's package manager: ${packages}`;
@@ -53,14 +60,16 @@ export function installAdvice(programs, { packageManager: manager, isRoot }) {
   return `${missing} Install them, then try again:\n    ${command} ${packages}`;
 }
 
-/** Returns advice if the router cannot run for lack of a program, or else null. */
+/**
+ * Returns installation advice if a program that the router requires is missing, or null otherwise.
+ */
 export function checkRouterTools(host) {
   return host.hasProgram('nft') ? null : installAdvice(['nft'], host);
 }
 
 /**
- * Downloads packages and their missing dependencies, and returns the file paths. It uses a private
- * apt state directory, so it needs no root. apt verifies signatures as usual.
+ * Downloads Debian packages and their missing dependencies, and returns the file paths. A private
+ * apt state directory is used, so root is not required. apt verifies signatures as usual.
  */
 function downloadPackages(packages, directory) {
   const archives = join(directory, 'archives');
@@ -76,7 +85,8 @@ function downloadPackages(packages, directory) {
     'Acquire::Languages "none";',
     // Disable hooks that update system files, such as the command-not-found database.
     ...['Pre-Invoke', 'Post-Invoke', 'Post-Invoke-Success'].map((n) => `#clear APT::Update::${n};`),
-    // Root may lack the capabilities to switch to apt's own user, who cannot write here anyway.
+    // Run downloads as root rather than as apt's sandbox user. That user cannot write to this
+    // directory, and root may lack the capabilities to switch users.
     ...(process.getuid() === 0 ? ['APT::Sandbox::User "root";'] : []),
   ];
   writeFileSync(config, `${settings.join('\n')}\n`);
@@ -91,9 +101,12 @@ function downloadPackages(packages, directory) {
   return names.map((name) => join(archives, name));
 }
 
-/** Unpacks programs into `directory`, and writes a wrapper for each into its `bin`. */
+/**
+ * Unpacks the programs' Debian packages into `directory`, and writes a wrapper script for each
+ * program to its `bin` subdirectory.
+ */
 function unpackPrograms(programs, directory) {
-  const packages = packagesOf(programs, 'apt-get');
+  const packages = listPackages(programs, 'apt-get');
   console.error(`Unpacking ${packages.join(' and ')} into ${directory}, without installing …`);
   const [downloads, tree, bin] = ['apt', 'tree', 'bin'].map((name) => join(directory, name));
   for (const file of downloadPackages(packages, downloads)) {
@@ -103,8 +116,9 @@ function unpackPrograms(programs, directory) {
   const triplet = `${process.arch === 'x64' ? 'x86_64' : 'aarch64'}-linux-gnu`;
   mkdirSync(bin, { recursive: true });
   for (const name of programs) {
-    // `usr/sbin/ip` and `sbin/ip` can be absolute links, so the real files come first.
-    const candidates = ['usr/bin', 'bin', 'usr/sbin', 'sbin'].map((place) => `${place}/${name}`);
+    // Search the bin directories first, because `usr/sbin/ip` and `sbin/ip` can be absolute
+    // symlinks.
+    const candidates = ['usr/bin', 'bin', 'usr/sbin', 'sbin'].map((binDir) => `${binDir}/${name}`);
     const program = candidates.find((path) => existsSync(join(tree, path)));
     if (program === undefined) continue;
     // The router runs `nft` with an empty environment, so the wrapper sets the library path.
@@ -123,7 +137,8 @@ function unpackPrograms(programs, directory) {
  */
 export function provideDemoTools(root, host) {
   const directory = join(root, '.tmp/demo-tools');
-  // Links are resolved because the demo hides /run, where NixOS keeps the links to its programs.
+  // Resolve symlinks in PATH. The demo mounts over /run, which is where NixOS keeps the symlinks to
+  // its programs.
   const system = searchPath().flatMap((path) => (existsSync(path) ? realpathSync(path) : []));
   process.env.PATH = [...system, join(directory, 'bin')].join(':');
   const missing = () => ['ip', 'nft'].filter((name) => findProgram(name) === null);

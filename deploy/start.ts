@@ -26,17 +26,18 @@ const given = process.argv.slice(2);
 const args = withoutOption('socket', given);
 const checkout = checkoutContext(optionValue('socket', given));
 /**
- * Print the join command for a source checkout, even if the package is also installed on this host.
+ * A context that formats the join command for a source checkout, even if the Weave Net package is
+ * also installed on this host.
  */
 const context = { ...checkout, host: { ...checkout.host, isInstalled: false } };
 /**
- * Suppresses the peer name and PID that `weave launch` prints for scripts, because the summary
- * replaces them.
+ * A context that discards stdout. This hides the peer name and PID that `weave launch` prints,
+ * because `npm start` prints a summary instead.
  */
 const quiet = { ...context, stdout: () => {} };
 
 /**
- * Creates an empty password file for a new network, which the router fills with a random password.
+ * Creates an empty password file for a new network. The router then writes a random password to it.
  * Returns a function that removes the file if it is still empty.
  */
 function preparePasswordFile([peer]: readonly string[]): () => void {
@@ -47,7 +48,7 @@ function preparePasswordFile([peer]: readonly string[]): () => void {
   if (peer !== undefined) {
     throw new CommandFailure(
       EXIT.failed,
-      `This host doesn't have the password of ${peer}'s network. Run there:\n\n` +
+      `This host doesn't have the password of ${peer}'s network. On that host, run:\n\n` +
         '    npm start -- join-token\n\nThen run the command that it prints on this host.\n' +
         `If that network is not encrypted, run: npm start -- --password= ${peer}`,
     );
@@ -79,7 +80,7 @@ async function joinInstructions(): Promise<string> {
   try {
     const line = formatJoinCommand(await issueToken({ seconds: 3600, uses: 1 }, context), context);
     return (
-      'To add a host, run this as root in a clone there. Keep it secret; it works once, within an hour:' +
+      'To add a host, run this as root in a checkout on that host (the secret token works once, for an hour):' +
       `\n\n    ${line}`
     );
   } catch (error) {
@@ -114,7 +115,8 @@ async function reportConnection(): Promise<void> {
 }
 
 /**
- * Adds cleanup advice to a launch error if the router failed after it had already changed the host.
+ * Rethrows a launch error. If the failed router left resources on this host, advice on removing
+ * them is added to the message.
  */
 function addPurgeAdvice(error: unknown): never {
   if (!(error instanceof CommandFailure) || context.host.findLeftovers().length === 0) throw error;

@@ -32,16 +32,18 @@ function removeRemainingFiles(): void {
 }
 
 async function purge(): Promise<number> {
-  // Without its password file, the packaged router would start unencrypted.
+  // Keep the password file if the Weave Net package is installed, because its router would
+  // otherwise start unencrypted.
   if (context.host.isInstalled) {
     console.log(
-      'A weave command is also installed on this host, so the password and log are kept.',
+      'The password and log are kept, because another copy of Weave Net is installed on this host.',
     );
     return await reset.run(['--force'], context);
   }
   const removeLaunchSettings = (): null => {
     context.host.removeLaunchSettings();
-    // Returning the password's path would make `reset` report that the file is kept.
+    // Return null instead of the password file's path, so that `reset` does not report that the
+    // file was kept.
     return null;
   };
   await reset.run(['--force'], { ...context, host: { ...context.host, removeLaunchSettings } });

@@ -20,26 +20,28 @@ import { syncToDisk } from '../../core/io/replace-file.js';
 const EXTENSION = '.json';
 
 /** Creates the spool directory if it does not exist. */
-export function createSpoolDirectory(folder: string): void {
-  mkdirSync(folder, { recursive: true, mode: 0o700 });
+export function createSpoolDirectory(spoolDir: string): void {
+  mkdirSync(spoolDir, { recursive: true, mode: 0o700 });
 }
 
 /**
- * Writes a request to the spool and syncs it to disk. Does nothing if the directory is missing: it
- * is created with the first pod and removed on uninstall, so there are no addresses to release.
- * @param key The attachment ID. A later request with the same key replaces this one.
+ * Writes a request to the spool directory and syncs it to disk. Does nothing if the directory is
+ * missing. The directory exists from the first pod's start until Weave Net is uninstalled, so
+ * without it there are no addresses to release.
+ * @param key The attachment ID. A later request with the same key replaces this request.
  */
-export function spoolRequest(folder: string, key: string, request: unknown): void {
+export function spoolRequest(spoolDir: string, key: string, request: unknown): void {
   try {
-    store(folder, key, request);
+    store(spoolDir, key, request);
   } catch (error) {
     if (errorCode(error) !== 'ENOENT') throw error;
   }
 }
 
-function store(folder: string, key: string, request: unknown): void {
-  const path = join(folder, createHash('sha256').update(key).digest('hex') + EXTENSION);
-  // Include the PID because two plugin processes may write the same attachment concurrently.
+function store(spoolDir: string, key: string, request: unknown): void {
+  const path = join(spoolDir, createHash('sha256').update(key).digest('hex') + EXTENSION);
+  // Include the PID in the temporary file name, because two plugin processes may spool a request
+  // for the same attachment concurrently.
   const tempPath = `${path}.${process.pid}`;
   const file = openSync(tempPath, 'w', 0o600);
   try {
@@ -49,7 +51,7 @@ function store(folder: string, key: string, request: unknown): void {
     closeSync(file);
   }
   renameSync(tempPath, path);
-  const directory = openSync(folder, 'r');
+  const directory = openSync(spoolDir, 'r');
   try {
     syncToDisk(directory);
   } finally {
@@ -58,11 +60,11 @@ function store(folder: string, key: string, request: unknown): void {
 }
 
 /** Returns the paths of the spooled requests, or an empty list if the directory is missing. */
-export function listSpooledRequests(folder: string): string[] {
+export function listSpooledRequests(spoolDir: string): string[] {
   try {
-    return readdirSync(folder)
+    return readdirSync(spoolDir)
       .filter((name) => name.endsWith(EXTENSION))
-      .map((name) => join(folder, name));
+      .map((name) => join(spoolDir, name));
   } catch (error) {
     if (errorCode(error) === 'ENOENT') return [];
     throw error;

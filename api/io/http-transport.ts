@@ -35,7 +35,8 @@ export function httpTransport(endpoints: readonly ApiAddress[]): Transport {
           if (reason === null) throw error;
           // The request may already have been executed, so do not retry it at the next endpoint.
           if (isConnected) throw new RouterUnreachableError(reason, [formatApiAddress(endpoint)]);
-          // A timeout or permission error is more informative than a refused connection.
+          // Report a timeout or permission error in preference to a refused connection, which is
+          // less informative.
           if (reason !== 'refused') worst = reason;
         }
       }
@@ -53,8 +54,8 @@ function send(
   request: ApiRequest,
   onConnect: () => void,
 ): Promise<ApiResponse> {
-  const query = formText(request.query ?? []);
-  const { body, type } = bodyOf(request);
+  const query = encodeForm(request.query ?? []);
+  const { body, type } = encodeBody(request);
   const target =
     endpoint.kind === 'unix'
       ? { socketPath: endpoint.path, host: 'localhost' }
@@ -78,14 +79,14 @@ function send(
       clearTimeout(timer);
       timer = undefined;
       if (ms === null) return;
-      const own = setTimeout(() => {
+      const thisTimer = setTimeout(() => {
         // On a busy host, the timer may have fired because this process was starved of CPU. Handle
         // pending I/O before declaring a timeout.
         setImmediate(() => {
-          if (timer === own) sent.destroy(timedOut());
+          if (timer === thisTimer) sent.destroy(timedOut());
         });
       }, ms);
-      timer = own;
+      timer = thisTimer;
     };
     limit(CONNECT_TIMEOUT_MS);
     sent.once('socket', (socket) => {
@@ -120,17 +121,17 @@ function send(
   });
 }
 
-function formText(pairs: KeyValuePairs): string {
+function encodeForm(pairs: KeyValuePairs): string {
   return new URLSearchParams(
     pairs.map(([name, value]): [string, string] => [name, value]),
   ).toString();
 }
 
-function bodyOf(request: ApiRequest): { body: string; type: string | null } {
+function encodeBody(request: ApiRequest): { body: string; type: string | null } {
   if (request.json !== undefined) {
     return { body: JSON.stringify(request.json), type: 'application/json' };
   }
   if (request.form === undefined || request.form.length === 0) return { body: '', type: null };
-  const body = formText(request.form);
+  const body = encodeForm(request.form);
   return { body, type: 'application/x-www-form-urlencoded' };
 }

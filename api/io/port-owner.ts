@@ -6,7 +6,10 @@
  */
 import { readFileSync } from 'node:fs';
 
-/** Reports whether the port has listeners, and all of them belong to root or the current user. */
+/**
+ * Reports whether a TCP port has at least one listening socket, and all such sockets belong to root
+ * or the current user.
+ */
 export function isPortTrusted(port: number): boolean {
   const hex = port.toString(16).toUpperCase().padStart(4, '0');
   // Columns: slot, local address, remote address, state (0A is LISTEN), three skipped columns, UID.

@@ -9,15 +9,15 @@ import { DRY_RUN_DIRECTORY, LEGACY_DATABASE_FILES, StateFile } from '../host-res
  */
 export function listStateFiles(dbPrefix: string): string[] {
   const nameAt = dbPrefix.lastIndexOf('/') + 1;
-  const folder = dbPrefix.slice(0, nameAt) || './';
+  const directory = dbPrefix.slice(0, nameAt) || './';
   const { lock, ...files } = StateFile;
-  const starts = [...Object.values(files), DRY_RUN_DIRECTORY, ...LEGACY_DATABASE_FILES].map(
+  const prefixes = [...Object.values(files), DRY_RUN_DIRECTORY, ...LEGACY_DATABASE_FILES].map(
     (name) => dbPrefix.slice(nameAt) + name,
   );
-  const names = existsSync(folder) ? readdirSync(folder) : [];
+  const names = existsSync(directory) ? readdirSync(directory) : [];
   return names
-    .filter((name) => starts.some((start) => name.startsWith(start)))
-    .map((name) => folder + name);
+    .filter((name) => prefixes.some((start) => name.startsWith(start)))
+    .map((name) => directory + name);
 }
 
 /** Deletes all state files. Returns an error message for each file that could not be deleted. */

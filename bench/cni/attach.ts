@@ -37,7 +37,7 @@ const { values: options } = parseProgramOptions({
   },
 });
 
-function contendersOn({ socketPath, folder }: Host): CniPluginUnderTest[] {
+function listPlugins({ socketPath, folder }: Host): CniPluginUnderTest[] {
   const config = { cniVersion: '1.0.0', name: 'weave', type: 'weave-net' };
   const env = { WEAVE_SOCKET: socketPath, WEAVE_CNI_STATE: join(folder, 'cni') };
   const ipam = {
@@ -112,7 +112,7 @@ async function main(): Promise<void> {
     const [host] = switchedHosts(lab, 1).hosts as [Host];
     await host.startRouter({ args: ARGS });
     const chosen = options.only.split(',');
-    const contenders = contendersOn(host).filter(({ label }) => chosen.includes(label));
+    const contenders = listPlugins(host).filter(({ label }) => chosen.includes(label));
     const labels = contenders.map(({ label }) => label);
     for (const contender of contenders) {
       const size = statSync(contender.argv.at(-1) as string).size / 1e6;

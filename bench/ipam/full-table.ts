@@ -34,11 +34,11 @@ export interface AllocationLatency {
  * tables, so that a load spike affects them all equally.
  */
 export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
-  const folder = mkdtempSync(join(tmpdir(), 'weave-bench-ipam-'));
+  const directory = mkdtempSync(join(tmpdir(), 'weave-bench-ipam-'));
   try {
     const tables = [];
     for (const size of SIZES) {
-      const runner = makeRunner(join(folder, `${size}-`));
+      const runner = makeRunner(join(directory, `${size}-`));
       await fill(runner, size);
       tables.push({ size, runner, allocateMs: [] as number[], releaseMs: [] as number[] });
     }
@@ -61,7 +61,7 @@ export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
       releaseMs: median(releaseMs),
     }));
   } finally {
-    rmSync(folder, { recursive: true });
+    rmSync(directory, { recursive: true });
   }
 }
 

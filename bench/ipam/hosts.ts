@@ -33,7 +33,10 @@ interface Round {
   readonly contender: string;
   /** The time from starting the first router until every host has allocated an address. */
   readonly firstAddressMs: number;
-  /** The sequential allocation rate, per second. The next two rates use concurrent requests. */
+  /**
+   * Allocations per second with sequential requests. `oneHost` and `threeHosts` are the rates with
+   * concurrent requests.
+   */
   readonly oneByOne: number;
   readonly oneHost: number;
   readonly threeHosts: number;
@@ -59,16 +62,19 @@ function missingRequirements(): string[] {
 function allocate(host: Host, ident: string, agent: Agent): Promise<string> {
   return new Promise((resolve, reject) => {
     const path = `/ip/${ident}`;
-    const call = request({ socketPath: host.socketPath, method: 'POST', path, agent }, (answer) => {
-      let body = '';
-      answer.setEncoding('utf8').on('data', (chunk: string) => {
-        body += chunk;
-      });
-      answer.on('end', () => {
-        if (answer.statusCode === 200) resolve(body);
-        else reject(new Error(`${host.label}: ${answer.statusCode} ${body}`));
-      });
-    });
+    const call = request(
+      { socketPath: host.socketPath, method: 'POST', path, agent },
+      (response) => {
+        let body = '';
+        response.setEncoding('utf8').on('data', (chunk: string) => {
+          body += chunk;
+        });
+        response.on('end', () => {
+          if (response.statusCode === 200) resolve(body);
+          else reject(new Error(`${host.label}: ${response.statusCode} ${body}`));
+        });
+      },
+    );
     call.on('error', reject);
     call.end();
   });
@@ -106,7 +112,7 @@ async function perSecond(work: () => Promise<string[]>, all: string[]): Promise<
 /**
  * Starts all routers concurrently and returns the milliseconds until each has allocated an address.
  */
-async function firstAddresses(hosts: readonly Host[]): Promise<number> {
+async function timeFirstAllocation(hosts: readonly Host[]): Promise<number> {
   const startedMs = performance.now();
   for (const [index, host] of hosts.entries()) {
     const peers = hosts.slice(0, index).map(({ address }) => address);
@@ -130,8 +136,8 @@ async function firstAddresses(hosts: readonly Host[]): Promise<number> {
 async function measure({ label, kind }: Contender, count: number): Promise<Round> {
   const lab = new Lab();
   try {
-    const { hosts } = switchedHosts(lab, HOSTS, { kinds: kindsOf(kind) });
-    const firstAddressMs = await firstAddresses(hosts);
+    const { hosts } = switchedHosts(lab, HOSTS, { kinds: repeatKind(kind) });
+    const firstAddressMs = await timeFirstAllocation(hosts);
     await waitFullMesh(hosts);
     const [h1] = hosts as [Host];
     const all: string[] = [];
@@ -149,7 +155,7 @@ async function measure({ label, kind }: Contender, count: number): Promise<Round
   }
 }
 
-const kindsOf = (kind: RouterKind): RouterKind[] => new Array<RouterKind>(HOSTS).fill(kind);
+const repeatKind = (kind: RouterKind): RouterKind[] => new Array<RouterKind>(HOSTS).fill(kind);
 
 const ROWS: readonly { readonly key: keyof Omit<Round, 'contender'>; readonly label: string }[] = [
   { key: 'firstAddressMs', label: 'cold start to first address, ms' },
@@ -185,9 +191,9 @@ if (missing.length > 0) {
   console.error(`this benchmark requires: ${missing.join(', ')}`);
   process.exit(2);
 }
-const contenders: Contender[] = [{ label: 'ours', kind: ownRouter }];
+const contenders: Contender[] = [{ label: 'Weave Net 3', kind: ownRouter }];
 if (options.real !== '') {
-  contenders.push({ label: 'original', kind: legacyRouter(options.real, { allocates: true }) });
+  contenders.push({ label: 'Weave Net 2', kind: legacyRouter(options.real, { allocates: true }) });
 }
 const rounds: Round[] = [];
 for (let index = 1; index <= Number(options.rounds); index += 1) {
@@ -196,7 +202,7 @@ for (let index = 1; index <= Number(options.rounds); index += 1) {
     const round = await measure(contender, Number(options.count));
     rounds.push(round);
     const cells = ROWS.map(({ key }) => `${key} ${round[key].toFixed(0)}`);
-    console.log(`round ${index} ${contender.label.padEnd(8)} ${cells.join(', ')}`);
+    console.log(`round ${index} ${contender.label.padEnd(11)} ${cells.join(', ')}`);
   }
 }
 printTable(

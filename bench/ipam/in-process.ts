@@ -12,7 +12,7 @@ import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 const UNIVERSE = parseCidr('10.32.0.0/12');
 const ADDRESSES = 100_000;
 const TIMED = 2_000;
-/** The number of requests between action polls in batched mode. */
+/** In batched mode, the number of allocation requests between two calls to `pollAction`. */
 const BATCH = 1_000;
 const HOSTS = 3;
 const SHARED = 3_000;
@@ -27,7 +27,7 @@ const traffic: Traffic = { bytes: 0, messages: 0 };
 const hosts = new Map<PeerName, Allocator>();
 let nowMs = 0;
 
-function makeHost(name: number, among: readonly number[]): Allocator {
+function makeHost(name: number, seedPeers: readonly number[]): Allocator {
   const allocator = new Allocator(
     {
       localPeer: name as PeerName,
@@ -35,7 +35,7 @@ function makeHost(name: number, among: readonly number[]): Allocator {
       uid: BigInt(name),
       universe: UNIVERSE,
       defaultSubnet: UNIVERSE,
-      init: { mode: 'seed', peers: among as PeerName[] },
+      init: { mode: 'seed', peers: seedPeers as PeerName[] },
       reclaimAfterMs: null,
     },
     {
@@ -44,7 +44,7 @@ function makeHost(name: number, among: readonly number[]): Allocator {
         peers: () => [...hosts.keys()].map((peer) => ({ name: peer, nickname: `host${peer}` })),
         uidOf: () => 0n,
         isReachable: (peer) => hosts.has(peer),
-        targetCount: () => among.length - 1,
+        targetCount: () => seedPeers.length - 1,
         isCloned: () => false,
         isAbsenceExpected: () => false,
         admitsLegacyPeers: () => true,
@@ -81,15 +81,15 @@ function count(payload: Uint8Array): void {
   traffic.messages++;
 }
 
-/** Allocates `many` addresses and returns the rate in allocations per second. */
-function allocateMany(host: Allocator, first: number, many: number, batch: number): number {
+/** Allocates `total` addresses and returns the rate in allocations per second. */
+function allocateMany(host: Allocator, first: number, total: number, batch: number): number {
   const began = performance.now();
-  for (let i = 0; i < many; i++) {
+  for (let i = 0; i < total; i++) {
     host.allocate({ ident: `workload-${first + i}`, subnet: null, watched: true }, nowMs);
     if (i % batch === batch - 1) drain(1 as PeerName, host);
   }
   drain(1 as PeerName, host);
-  return (1000 * many) / (performance.now() - began);
+  return (1000 * total) / (performance.now() - began);
 }
 
 function heapBytes(): number {

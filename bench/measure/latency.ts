@@ -7,7 +7,10 @@ import { parsePingMean, parsePingTimes } from './parse.js';
 
 const FIRST_ANSWER_MS = 20_000;
 const PING_LIMIT_MS = 60_000;
-/** The number of flood pings. Each is so short that one scheduling delay could skew its result. */
+/**
+ * The number of flood ping runs. Several are needed, because a single scheduling delay can skew
+ * such a short run.
+ */
 const FLOODS = 5;
 
 /** Waits for the first ping reply. Some tunnels only exchange keys once traffic starts. */
@@ -21,7 +24,7 @@ export async function waitReachable(lab: Lab, { from, to }: RunningSystem): Prom
 }
 
 export interface LatencyResult {
-  /** The mean RTT of a flood ping, as the median over all floods. */
+  /** The median, across all flood ping runs, of each run's mean RTT. */
   readonly floodMeanMs: number | null;
   readonly p50Ms: number | null;
   readonly p99Ms: number | null;

@@ -97,9 +97,9 @@ export function parseResidentBytes(status: string): number {
  * Returns the value of a series in Prometheus text output, or null if it is absent. `labels` must
  * match the output exactly, including the braces.
  */
-export function parseMetric(page: string, name: string, labels = ''): number | null {
+export function parseMetric(metricsText: string, name: string, labels = ''): number | null {
   const prefix = `${name}${labels} `;
-  const line = page.split('\n').find((candidate) => candidate.startsWith(prefix));
+  const line = metricsText.split('\n').find((candidate) => candidate.startsWith(prefix));
   return line === undefined ? null : Number(line.slice(prefix.length).split(' ')[0]);
 }
 

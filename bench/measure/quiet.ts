@@ -21,7 +21,10 @@ function startShare(parse: (stat: string) => number): () => number {
   };
 }
 
-/** Starts tracking CPU steal time. Steal time only accrues while this VM is under load. */
+/**
+ * Starts tracking CPU steal time, and returns a function that reports it as a fraction of CPU
+ * capacity. Steal time only accrues while this VM is under load.
+ */
 export const trackStealTime = (): (() => number) => startShare(parseStealSeconds);
 
 async function busyShare(): Promise<number> {

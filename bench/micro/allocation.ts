@@ -30,7 +30,10 @@ import {
 const FRAMES = 1_000_000;
 const BATCH = 64;
 const WARM_UP_BATCHES = 3000;
-/** The simulated time per batch. It is an integer, like the clock of the real I/O loop. */
+/**
+ * The simulated time per batch, in milliseconds. It is an integer because the real I/O loop also
+ * uses integer timestamps.
+ */
 const BATCH_MS = 1;
 const SEMI_SPACE_FLAGS = ['--expose-gc', '--min-semi-space-size=256', '--max-semi-space-size=256'];
 const MEGABYTE = 1024 * 1024;

@@ -18,7 +18,7 @@ import type {
 } from '../../mesh/overlay.js';
 import { SinkTap } from './ports.js';
 
-/** The arena only needs to hold one maximum-size datagram at a time. */
+/** The size of the send buffer, which only needs to hold one maximum-size datagram at a time. */
 const ARENA_BYTES = 65_536;
 const MAX_SLEEP_MS = 1_000;
 
@@ -37,8 +37,8 @@ class DgramPort implements DatagramPort {
   }
 
   /**
-   * Sends a copy of each segment, because sending is asynchronous and the arena is reused. Send
-   * errors, such as those for oversized MTU probes, are ignored.
+   * Sends each segment as a datagram. The segments are copied, because sending is asynchronous and
+   * the buffer is reused. Send errors, such as those for oversized MTU probes, are ignored.
    */
   commit(bytes: number, segmentBytes: number, { remote }: UnderlayPath): void {
     for (let at = 0; at < bytes; at += segmentBytes) {

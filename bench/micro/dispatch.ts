@@ -19,12 +19,12 @@ function makeRecord(frame: Uint8Array, source: PeerName, destination: PeerName):
   return record;
 }
 
-function relayOf(rig: DataPathFixture, localPeer: PeerName) {
+function createDispatcher(rig: DataPathFixture, localPeer: PeerName) {
   const deps = { ...rig, preciseMs: () => 0 };
   return new RecordDispatcher({ localPeer, strictSource: false }, deps);
 }
 
-function datagramOver(link: Link): ReceivedDatagram {
+function makeDatagram(link: Link): ReceivedDatagram {
   return Object.assign(new ReceivedDatagram(), {
     link,
     sourceIp: 0x0a00_0001,
@@ -47,9 +47,9 @@ export function dispatchStages(): BenchmarkStage[] {
     ]),
     broadcast: new Map(),
   });
-  const passing = relayOf(onward, LOCAL);
+  const passing = createDispatcher(onward, LOCAL);
   const other = makeDataPathFixture('none', false).link;
-  const fromOther = datagramOver(other);
+  const fromOther = makeDatagram(other);
   const relay = (): void => {
     passing.begin(fromOther);
     for (let i = 0; i < PACKETS; i++)
@@ -58,8 +58,8 @@ export function dispatchStages(): BenchmarkStage[] {
     onward.datagrams.flush();
   };
   const arriving = makeDataPathFixture('none', false);
-  const ending = relayOf(arriving, REMOTE);
-  const fromHere = datagramOver(arriving.link);
+  const ending = createDispatcher(arriving, REMOTE);
+  const fromHere = makeDatagram(arriving.link);
   const deliver = (): void => {
     ending.begin(fromHere);
     for (let i = 0; i < PACKETS; i++)

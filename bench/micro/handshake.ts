@@ -19,24 +19,25 @@ const credentials = membersOf(1 as PeerName, utf8('open sesame'));
 const start = (outbound: boolean): ConnectionRig =>
   new ConnectionRig({ outbound, credentials, maxVersion: 3, random: systemRandom }).start();
 
-const millisecondsOf = (run: () => void): number =>
+const measureMs = (run: () => void): number =>
   measureStageCost({ name: '', packets: 1, run }).nanoseconds / 1e6;
 
 const cost: HandshakeCost = {
-  handshakeMs: millisecondsOf(() => {
+  handshakeMs: measureMs(() => {
     const [initiator, responder] = [start(true), start(false)];
     exchange(initiator, responder);
     if (responder.introduction?.version !== 3)
       throw new Error('the handshake did not negotiate protocol 3');
   }),
-  kemMs: millisecondsOf(() => {
+  kemMs: measureMs(() => {
     const { publicKey, secretKey } = kemKeyPair(systemRandom);
     kemDecapsulate(kemEncapsulate(publicKey, systemRandom).ciphertext, secretKey);
   }),
-  wrongPasswordMs: millisecondsOf(() => {
+  wrongPasswordMs: measureMs(() => {
     const responder = start(false).feed(HEADER);
     const share = responder.writes.at(-1) as Uint8Array;
-    // Any 32 bytes are accepted as a key share, so send back a modified copy of the responder's.
+    // Any 32 bytes are a valid key share, so send back a modified copy of the responder's key
+    // share.
     responder.feed(share.map((byte, at) => (at === 0 ? byte : byte ^ 1)));
     responder.feed(new Uint8Array(TAG_BYTES));
     if (responder.reason?.code !== 'wrong-password')

@@ -15,7 +15,10 @@ const NETWORK = '198.51.100';
 const ROUTER_IP = '198.51.100.254';
 const PASSWORD = 'a-password-of-the-benchmark';
 const ESTABLISH_LIMIT_MS = 90_000;
-/** The time allowed for path MTU discovery to finish and for handshake garbage to be collected. */
+/**
+ * How long to wait for path MTU discovery to finish, and for the garbage collector to free the
+ * memory used by handshakes.
+ */
 const SETTLE_MS = 10_000;
 
 const lab = new Lab();

@@ -49,21 +49,27 @@ export class SinkTap implements TapPort {
 
 /** The maximum number of datagrams in flight in each direction. */
 const MAX_IN_FLIGHT = 1024;
-/** The simulated underlay MTU. At this typical value, one full-size frame fills a datagram. */
+/** The simulated underlay MTU. With this MTU, each datagram holds exactly one full-size frame. */
 const PATH_MTU_BYTES = 1500;
 const OUTER_HEADER_BYTES = 28;
 const EMSGSIZE = 90;
 const INBOX_BYTES = 4 * ARENA_BYTES;
 const PORT_BYTES = ARENA_BYTES + BUILDER_BYTES + FRAME_BYTES + INBOX_BYTES;
 
-/** A port that copies datagrams to its peer port without allocating an object per datagram. */
+/**
+ * A datagram port that delivers to another port in memory, without allocating an object per
+ * datagram.
+ */
 export class InMemoryDatagramPort implements DatagramPort {
   /** The buffer that both ports share, so that `copyWithin` can copy without allocating a view. */
   readonly #memory: Uint8Array;
   readonly families: readonly Family[] = [4];
   readonly arena: Uint8Array;
   readonly scratch: Uint8Array;
-  /** The buffer for a captured frame. As in the real I/O loop, it shares memory with the arena. */
+  /**
+   * The buffer for a captured frame. It is in the same memory block as the send buffer, as in the
+   * real I/O loop.
+   */
   readonly capture: Uint8Array;
   onSendFailure: (failure: SendFailure) => void = () => {};
   readonly #inbox: Uint8Array;
@@ -111,7 +117,7 @@ export class InMemoryDatagramPort implements DatagramPort {
   commit(
     bytes: number,
     segmentBytes: number,
-    _way: UnderlayPath,
+    _path: UnderlayPath,
     _df: boolean,
     connId: number,
   ): void {
@@ -137,8 +143,8 @@ export class InMemoryDatagramPort implements DatagramPort {
   }
 
   /**
-   * Passes each received datagram to `handle`, which may modify it. Returns the number of
-   * datagrams.
+   * Passes each received datagram to `handle`, which may modify the datagram. Returns the number of
+   * datagrams delivered.
    */
   deliver(handle: (buffer: Uint8Array, offset: number, bytes: number) => void): number {
     const count = this.#inboxCount;

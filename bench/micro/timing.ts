@@ -14,8 +14,8 @@ export interface BenchmarkStage {
 const WARM_UP_MS = 200;
 const SAMPLES = 31;
 /**
- * The sample duration: well above the clock resolution, but short enough to usually avoid
- * preemption.
+ * The duration of each sample, in nanoseconds. It is well above the clock resolution, but short
+ * enough that the process is rarely preempted.
  */
 const SAMPLE_NS = 2_000_000n;
 

@@ -2,10 +2,11 @@
  * Stress-tests network policy enforcement on one node with real pods. Policies, labels and pods are
  * continuously created, updated and deleted while probes open connections. The test checks that:
  *
- *  - A probe succeeds only if it was allowed at some point from `graceMs` before its start to its end.
- *  - A probe that was allowed throughout that period succeeds.
- *  - After each period of changes, the nftables table matches a freshly compiled ruleset.
- *  - Connections established before the first policy stay open.
+ * - A probe succeeds only if the policies allowed it at some point between `graceMs` before it
+ *   started and the time at which it ended.
+ * - A probe that was allowed throughout that period succeeds.
+ * - After each period of changes, the nftables table matches a freshly compiled ruleset.
+ * - Connections that were established before the first policy was created stay open.
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { parseIp } from '../../core/ip.js';
@@ -36,7 +37,9 @@ export interface ChurnOptions {
   readonly podsPerNetns: number;
   readonly policies: number;
   readonly changesPerSecond: number;
-  /** How long to apply changes between comparisons of the kernel's rules. */
+  /**
+   * How long to apply changes before comparing the kernel's rules with the expected rules again.
+   */
   readonly compareIntervalSeconds: number;
   readonly seconds: number;
   readonly longLivedConnections: number;
@@ -54,7 +57,8 @@ export interface ChurnResult {
    */
   readonly late: readonly string[];
   /**
-   * The number of probes that were allowed throughout. `refused` counts those that still failed.
+   * The number of probes that the policies allowed for their entire duration. `refused` is the
+   * number of these probes that failed anyway.
    */
   readonly allowed: number;
   readonly refused: number;
@@ -72,12 +76,15 @@ const PROBES = 16;
 /** The probe timeout. It is under one second so that the SYN is never retransmitted. */
 const TRY_TIMEOUT_MS = 900;
 const HOLD_TIMEOUT_MS = 20_000;
-/** The longest silence allowed on a long-lived connection, which echoes a byte every 100 ms. */
+/**
+ * The maximum time without an echo on a long-lived connection. Each connection echoes a byte every
+ * 100 ms.
+ */
 const ECHO_LIMIT_MS = 2_000;
 const OPTIONS = { allowMulticast: false } as const;
 
 interface RulesetSnapshot {
-  /** When the ruleset became current, in milliseconds since the Unix epoch. */
+  /** The time at which the ruleset took effect, in milliseconds since the Unix epoch. */
   readonly fromMs: number;
   readonly ruleset: Ruleset;
 }
@@ -91,8 +98,8 @@ export class PolicyChurnTest {
   readonly #cluster = new ClusterState();
   readonly #compiler = new PolicyCompiler(this.#cluster, NODE, OPTIONS);
   /**
-   * Recent expected rulesets. BOUNDED by age: only those that can apply to a running probe are
-   * kept.
+   * The recent history of expected rulesets. BOUNDED by age: a ruleset is dropped once it can no
+   * longer apply to any running probe.
    */
   #history: RulesetSnapshot[] = [];
   #changes = 0;
@@ -112,9 +119,9 @@ export class PolicyChurnTest {
 
   static async start(lab: Lab, options: ChurnOptions): Promise<PolicyChurnTest> {
     const bridges = new PolicyBridges(lab, 1, POD_PORTS);
-    for (let home = 0; home < options.netnsCount; home++) {
+    for (let netnsIndex = 0; netnsIndex < options.netnsCount; netnsIndex++) {
       const pods = Array.from({ length: options.podsPerNetns }, (_, pod) =>
-        benchPodAddress(home, pod),
+        benchPodAddress(netnsIndex, pod),
       );
       bridges.addPods(pods, 0);
     }
@@ -205,9 +212,9 @@ export class PolicyChurnTest {
   }
 
   #change(): void {
-    const { netnsCount: homes, podsPerNetns, policies } = this.#options;
+    const { netnsCount: namespaceCount, podsPerNetns, policies } = this.#options;
     const kind = this.#random.below(100);
-    const pod = this.#random.below(homes * podsPerNetns);
+    const pod = this.#random.below(namespaceCount * podsPerNetns);
     const policy = this.#random.below(policies);
     if (kind < 45) this.#putPolicy(policy);
     else if (kind < 60) this.#remove('networkpolicies', policyObject(policy, this.#random));
@@ -260,10 +267,11 @@ export class PolicyChurnTest {
 
   /** Picks two pods in different network namespaces, so that their traffic crosses the bridge. */
   #pair(): [string, string] {
-    const { netnsCount: homes, podsPerNetns } = this.#options;
-    const from = this.#random.below(homes);
-    const to = (from + 1 + this.#random.below(homes - 1)) % homes;
-    const pod = (home: number): string => benchPodAddress(home, this.#random.below(podsPerNetns));
+    const { netnsCount: namespaceCount, podsPerNetns } = this.#options;
+    const from = this.#random.below(namespaceCount);
+    const to = (from + 1 + this.#random.below(namespaceCount - 1)) % namespaceCount;
+    const pod = (netnsIndex: number): string =>
+      benchPodAddress(netnsIndex, this.#random.below(podsPerNetns));
     return [pod(from), pod(to)];
   }
 

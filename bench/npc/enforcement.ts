@@ -63,22 +63,22 @@ const { values } = parseProgramOptions({
 });
 
 /**
- * Returns a pod's IP address. Only the first two pods carry traffic; the rest exist only in the
- * API.
+ * Returns a pod's IP address. Only the first two pods carry traffic. The other pods exist only as
+ * Kubernetes API objects.
  */
-function addressOf(index: number): string {
+function podAddress(index: number): string {
   if (index < 2) return benchPodAddress(index, 0);
   return `10.32.${3 + (index >> 7)}.${1 + (index & 127)}`;
 }
 
 function pod(index: number, random: SeededNumbers, extra: Record<string, string> = {}): RawObject {
   const labels = { ...podLabels(random), ...(index < 2 ? { traffic: 'yes' } : {}), ...extra };
-  return podObject({ index, address: addressOf(index), labels });
+  return podObject({ index, address: podAddress(index), labels });
 }
 
 /**
- * Returns a policy that isolates the two traffic pods but allows everything, so that their packets
- * traverse the policy chains.
+ * Returns a policy that selects the two pods that carry traffic and allows all their connections.
+ * This makes their packets traverse the policy chains.
  */
 function trafficPolicy(index: number): RawObject {
   return {
@@ -143,7 +143,7 @@ async function measure(policies: number, changes: number): Promise<Row> {
   const lab = new Lab();
   try {
     const bridges = new PolicyBridges(lab, 1, POD_PORTS);
-    for (const index of [0, 1]) bridges.addPod(addressOf(index), 0);
+    for (const index of [0, 1]) bridges.addPod(podAddress(index), 0);
     await bridges.ready();
     const controller = new RunningController(bridges);
     const random = new SeededNumbers(policies + 1);
@@ -158,8 +158,8 @@ async function measure(policies: number, changes: number): Promise<Row> {
     }
     await controller.start();
     await controller.settle(SETTLE_MS);
-    const roundTripUs = await bridges.cost('rtt', addressOf(0), addressOf(1), ROUND_TRIPS);
-    const connectUs = await bridges.cost('connects', addressOf(0), addressOf(1), CONNECTIONS);
+    const roundTripUs = await bridges.cost('rtt', podAddress(0), podAddress(1), ROUND_TRIPS);
+    const connectUs = await bridges.cost('connects', podAddress(0), podAddress(1), CONNECTIONS);
     const times = policies === 0 ? [] : await changeTimes(controller, bridges.netnsOf(0), changes);
     return {
       policies,

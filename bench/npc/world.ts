@@ -9,7 +9,8 @@ export const NODE = 'node-a';
 export const POD_PORTS = [8080, 9090] as const;
 
 /**
- * Returns the IP address of a pod, given the index of its network namespace and its index there.
+ * Returns the IP address of a pod, given the index of its network namespace and its index within
+ * that namespace.
  */
 export const benchPodAddress = (netnsIndex: number, pod: number): string =>
   `10.32.${netnsIndex + 1}.${pod + 1}`;

@@ -46,7 +46,7 @@ export function alignColumns(rows: readonly (readonly string[])[]): string {
 
 type Labelled = Pick<BenchmarkedSystem, 'id' | 'label'>;
 
-function figures(
+function formatMedians(
   samples: readonly BenchSample[],
   systems: readonly Labelled[],
   keys: readonly BenchMetricKey[],
@@ -61,10 +61,10 @@ function figures(
 }
 
 /**
- * Formats the results relative to VXLAN and to the best competitor. Ratios depend less on the
- * machine than absolute values do.
+ * Formats the results as ratios to kernel VXLAN and to the best competing overlay. Ratios depend
+ * less on the machine than absolute values do.
  */
-function ratios(samples: readonly BenchSample[], systems: readonly Labelled[]): string {
+function formatRatios(samples: readonly BenchSample[], systems: readonly Labelled[]): string {
   const rows = systems.map(({ id, label }) => [
     label,
     formatValue(ratioToVxlan(samples, id, 'tcp1Mbps'), 2),
@@ -95,8 +95,8 @@ export function formatTargets(targets: readonly PerformanceTarget[]): string {
 }
 
 /**
- * Describes which version of a competitor is measured, with the reason if it is not the newest
- * release.
+ * Describes which version of a competing overlay is measured. If it is not the newest release, the
+ * description includes the reason.
  */
 export function formatRelease(
   id: string,
@@ -109,7 +109,10 @@ export function formatRelease(
     : `${name}: FALLBACK, ${from}, because ${fallbackReason}`;
 }
 
-/** Adds the version to a competitor's label in tables and charts, and marks a fallback. */
+/**
+ * Appends the version to a competing overlay's label in tables and charts. Also appends
+ * "(fallback)" if that version may not be the newest release.
+ */
 export function labelWithRelease(
   label: string,
   { version, fallbackReason }: CompetitorRelease,
@@ -117,7 +120,10 @@ export function labelWithRelease(
   return `${label}, ${version ?? 'unknown version'}${fallbackReason === null ? '' : ' (fallback)'}`;
 }
 
-/** Lists the measured version of each competitor, with the notes of its samples. */
+/**
+ * Lists the measured version of each competing overlay, followed by any notes from its
+ * measurements.
+ */
 export function formatReleases(
   releases: Readonly<Record<string, CompetitorRelease>>,
   samples: readonly BenchSample[],
@@ -137,9 +143,9 @@ export function formatResults(
   const parts = [formatTargets(targets)];
   if (measured.length > 0) {
     parts.unshift(
-      figures(samples, measured, PERFORMANCE),
-      figures(samples, measured, COST),
-      ratios(samples, measured),
+      formatMedians(samples, measured, PERFORMANCE),
+      formatMedians(samples, measured, COST),
+      formatRatios(samples, measured),
     );
   }
   return parts.join('\n\n');

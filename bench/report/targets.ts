@@ -26,7 +26,7 @@ export interface MicrobenchmarkResults {
 
 type Denominator = (round: readonly BenchSample[], key: BenchMetricKey) => number | null;
 
-const figureOf = (
+const findResult = (
   round: readonly BenchSample[],
   system: string,
   key: BenchMetricKey,
@@ -35,18 +35,24 @@ const figureOf = (
 const of =
   (system: string): Denominator =>
   (round, key) =>
-    figureOf(round, system, key);
+    findResult(round, system, key);
 
-/** Returns a function that selects the best competitor's result in a round. */
+/**
+ * Returns a function that selects the best result among the competing overlays in one benchmark
+ * round.
+ */
 const bestCompetitor =
   (better: 'more' | 'less'): Denominator =>
   (round, key) => {
-    const values = finiteValues(COMPETITOR_IDS.map((system) => figureOf(round, system, key)));
+    const values = finiteValues(COMPETITOR_IDS.map((system) => findResult(round, system, key)));
     if (values.length === 0) return null;
     return better === 'more' ? Math.max(...values) : Math.min(...values);
   };
 
-/** Returns the median of the per-round ratios, or null if no round has both values. */
+/**
+ * Divides a system's result by `denominator` in each benchmark round, and returns the median ratio.
+ * Returns null if no round has both values.
+ */
 export function medianRatio(
   samples: readonly BenchSample[],
   system: string,
@@ -56,7 +62,7 @@ export function medianRatio(
   const rounds = [...new Set(samples.map((sample) => sample.round))];
   const ratios = rounds.map((number) => {
     const round = samples.filter((sample) => sample.round === number);
-    const [top, bottom] = [figureOf(round, system, key), denominator(round, key)];
+    const [top, bottom] = [findResult(round, system, key), denominator(round, key)];
     return top === null || bottom === null || bottom === 0 ? null : top / bottom;
   });
   return median(finiteValues(ratios));
@@ -111,10 +117,10 @@ const below = (
 
 /** Returns the highest median among all Weave Net variants, or null if none was measured. */
 function worstWeaveResult(samples: readonly BenchSample[], key: BenchMetricKey): number | null {
-  const ours = [...new Set(samples.map(({ system }) => system))].filter((system) =>
+  const weaveSystemIds = [...new Set(samples.map(({ system }) => system))].filter((system) =>
     system.startsWith('ours'),
   );
-  const medians = ours.map((system) =>
+  const medians = weaveSystemIds.map((system) =>
     median(finiteValues(samples.filter((s) => s.system === system).map((s) => s.values[key]))),
   );
   const values = finiteValues(medians);

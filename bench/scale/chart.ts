@@ -16,14 +16,14 @@ const text = (x: number, y: number, content: string, extra = ''): string =>
 
 function panel(
   rows: readonly ScaleResult[],
-  figure: ScaleMetric,
+  metric: ScaleMetric,
   left: number,
   top: number,
 ): string {
   const points = rows
-    .map((row) => ({ x: row.hosts, y: row[figure.key] / figure.divisor }))
+    .map((row) => ({ x: row.hosts, y: row[metric.key] / metric.divisor }))
     .filter(({ y }) => Number.isFinite(y) && y > 0);
-  const title = text(left, top + 18, `${figure.label}, ${figure.unit}`, ' font-weight="bold"');
+  const title = text(left, top + 18, `${metric.label}, ${metric.unit}`, ' font-weight="bold"');
   if (points.length === 0) return title;
   const decade = (value: number, round: (x: number) => number): number => round(Math.log10(value));
   const low = decade(Math.min(...points.map(({ y }) => y)), Math.floor);
@@ -55,13 +55,13 @@ function panel(
 
 /** Returns the charts as an SVG document, with `caption` printed below them. */
 export function drawScaleChart(rows: readonly ScaleResult[], caption: string): string {
-  const figures = SCALE_METRICS.filter(({ key }) => CHARTED.includes(key));
+  const metrics = SCALE_METRICS.filter(({ key }) => CHARTED.includes(key));
   const [width, height] = [
     COLUMNS * PANEL.width,
-    Math.ceil(figures.length / COLUMNS) * PANEL.height + 30,
+    Math.ceil(metrics.length / COLUMNS) * PANEL.height + 30,
   ];
-  const panels = figures.map((figure, i) =>
-    panel(rows, figure, (i % COLUMNS) * PANEL.width, Math.floor(i / COLUMNS) * PANEL.height),
+  const panels = metrics.map((metric, i) =>
+    panel(rows, metric, (i % COLUMNS) * PANEL.width, Math.floor(i / COLUMNS) * PANEL.height),
   );
   const font = 'font-family="system-ui, sans-serif" font-size="12" fill="#24292f"';
   const box = `viewBox="-12 0 ${width + 24} ${height}" width="${width + 24}" height="${height}"`;

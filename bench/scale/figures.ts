@@ -38,12 +38,12 @@ export const SCALE_METRICS: readonly ScaleMetric[] = [
 ];
 
 export function formatScaleTable(rows: readonly ScaleResult[]): string {
-  const figures = rows.map((row) =>
+  const cells = rows.map((row) =>
     SCALE_METRICS.map(({ key, divisor, digits }) => (row[key] / divisor).toFixed(digits)),
   );
   return alignColumns([
     SCALE_METRICS.map(({ label }) => label),
     SCALE_METRICS.map(({ unit }) => unit),
-    ...figures,
+    ...cells,
   ]);
 }

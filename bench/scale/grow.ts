@@ -14,13 +14,16 @@ import type { SimNode } from '../../test/sim/world/sim-node.js';
 const MINUTE_MS = 60_000;
 const CHECK_MS = 100;
 const LIMIT_MS = 10 * MINUTE_MS;
-/** The wait before idle measurements. Connections needed only at startup close after one minute. */
+/**
+ * How long to wait before measuring an idle network. Connections that are only needed at startup
+ * close after one minute.
+ */
 const SETTLING_MS = 1.5 * MINUTE_MS;
 /** How long to keep counting traffic after a change has converged. */
 const AFTERMATH_MS = 10_000;
 /**
- * The number of rounds of DNS name registration. In each round, every name comes from a different
- * host.
+ * The number of rounds in which DNS names are registered. Within a round, each name is registered
+ * by a different host.
  */
 const NAME_ROUNDS = 3;
 const NAMES_IN_ROUND = 30;
@@ -45,14 +48,15 @@ export interface ScaleResult {
   readonly deadMs: number;
   /** The time to reconverge after 20% of the hosts fail simultaneously. */
   readonly fifthMs: number;
-  /** The time to reconverge after a partition into two halves heals. */
+  /** The time to reconverge after the two halves of a partitioned network are reconnected. */
   readonly healedMs: number;
   /** The same as `newcomerMs`, but with 5% packet loss. */
   readonly lossyMs: number;
   /** The bytes that an idle host sends per minute. */
   readonly idleBytes: number;
   /**
-   * The bytes sent per host for one new DNS name. The next two fields cover a join and a failure.
+   * The bytes that each host sends when one DNS name is added. The next two fields are the bytes
+   * sent when a host joins and when a host fails.
    */
   readonly nameBytes: number;
   readonly newcomerBytes: number;
@@ -70,7 +74,10 @@ export interface GrowthDeps {
   readonly heapUsed: () => number;
   /** Returns the CPU time of this process in milliseconds. */
   readonly cpuMs: () => number;
-  /** Called with each intermediate result, because large networks take minutes to simulate. */
+  /**
+   * Called with each intermediate result, to show progress. Large networks take minutes to
+   * simulate.
+   */
   readonly onProgress: (done: string) => void;
 }
 
@@ -78,8 +85,8 @@ export interface ScaleOptions {
   readonly hosts: number;
   readonly seed: number;
   /**
-   * Whether hosts also run IPAM. Every pair of allocators performs a handshake at startup, which
-   * dominates the simulation time.
+   * Whether the hosts also run IPAM. This makes the simulation much slower, because every pair of
+   * allocators performs a handshake at startup.
    */
   readonly allocates: boolean;
 }
@@ -199,21 +206,22 @@ export function runScaleSimulation(options: ScaleOptions, deps: GrowthDeps): Sca
 
   const costs: number[] = [];
   for (let round = 0; round < NAME_ROUNDS; round++) {
-    const authors = hosts.slice(-NAMES_IN_ROUND);
-    const nameOf = ({ node }: Host): string => `new${round}-${node.name}.weave.local.`;
+    const origins = hosts.slice(-NAMES_IN_ROUND);
+    const dnsName = ({ node }: Host): string => `new${round}-${node.name}.weave.local.`;
     const register = (): void => {
-      for (const [index, author] of authors.entries()) {
+      for (const [index, origin] of origins.entries()) {
         const record = { type: 'A', data: `10.41.${round}.${index}` } as const;
-        author.names.register(nameOf(author), `n${round}`, record);
+        origin.names.register(dnsName(origin), `n${round}`, record);
       }
     };
     const isKnown = () =>
       hosts.every(({ names }) =>
-        authors.every((author) => [...names.table.lookUp(nameOf(author))].length === 1),
+        origins.every((origin) => [...names.table.lookUp(dnsName(origin))].length === 1),
       );
-    costs.push(simulation.change(register, isKnown).bytes / authors.length);
+    costs.push(simulation.change(register, isKnown).bytes / origins.length);
   }
-  // Use the median, because all hosts started together and therefore rekey during the same round.
+  // Use the median to exclude rekeying traffic. All hosts started at the same time, so they all
+  // rekey during the same round.
   const nameBytes = costs.sort((a, b) => a - b)[NAME_ROUNDS >> 1] as number;
   onProgress(`each host sent ${nameBytes.toFixed(0)} bytes per new DNS name`);
   const joined = simulation.change(

@@ -5,8 +5,8 @@ import { Routes } from '../../mesh/topology/routes.js';
 import { SeededRandom } from '../../test/sim/world/seeded-random.js';
 
 /**
- * The number of outbound links per host. Including inbound links, a host has twice as many on
- * average.
+ * The number of outbound links per host. On average, each host has the same number of inbound
+ * links.
  */
 const OPENED_LINKS = 4;
 const CHANGES = 100;

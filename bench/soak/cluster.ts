@@ -54,7 +54,7 @@ if (programs === null) process.exit(2);
 
 const lab = new Lab();
 try {
-  const life = await ClusterSoakTest.start(await Cluster.start(lab, programs, { nodes: 2 }));
+  const soakTest = await ClusterSoakTest.start(await Cluster.start(lab, programs, { nodes: 2 }));
   const random = seededRandom(seed);
   const pick = <T>(items: readonly T[]): T => items[Math.floor(random.float() * items.length)] as T;
   const startedMs = performance.now();
@@ -63,8 +63,8 @@ try {
   for (let round = 0; performance.now() - startedMs < minutes * 60_000; round += 1) {
     // Run each event once, then pick events at random.
     const event = chosen[round] ?? pick(chosen);
-    const node = pick(life.cluster.nodes) as ClusterNode;
-    const result = await life.run(event, node, () => random.float());
+    const node = pick(soakTest.cluster.nodes) as ClusterNode;
+    const result = await soakTest.run(event, node, () => random.float());
     const isLate = result.pauseMs > limitMs && !POWER_OFF_EVENTS.has(event);
     faults += result.faults.length + (isLate ? 1 : 0);
     const { count, ms } = longest.get(event) ?? { count: 0, ms: 0 };

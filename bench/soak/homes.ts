@@ -22,7 +22,9 @@ const { values } = parseProgramOptions({
   options: {
     homes: { type: 'string', default: '10' },
     hosts: { type: 'string', default: '5' },
-    /** The number of hosts that each host pings. All-to-all traffic would overload the CPUs. */
+    /**
+     * The number of other hosts that each host pings. All-to-all traffic would overload the CPUs.
+     */
     peers: { type: 'string', default: '5' },
     seconds: { type: 'string', default: '60' },
   },
@@ -45,7 +47,7 @@ const DIRECT_MS = 10_000;
 const WORKLOAD_MTU = 1376;
 const PINGS_TIMEOUT_MS = 10 * 60_000;
 
-const peersOf = <T>(all: readonly T[], index: number): readonly T[] =>
+const selectPeers = <T>(all: readonly T[], index: number): readonly T[] =>
   all.slice(index + 1, index + 1 + peerCount);
 const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a + b, 0);
 
@@ -57,7 +59,7 @@ async function underlayBytes(host: Host): Promise<number> {
 }
 
 /** Returns the mean underlay traffic per host, in bytes per second. */
-async function rateOf(hosts: readonly Host[], forSeconds: number): Promise<number> {
+async function measureTrafficRate(hosts: readonly Host[], forSeconds: number): Promise<number> {
   const total = async (): Promise<number> => sum(await Promise.all(hosts.map(underlayBytes)));
   const before = await total();
   await delay(forSeconds * 1000);
@@ -73,12 +75,14 @@ async function pingPairs(workloads: readonly Workload[]): Promise<number> {
     });
     return stdout.split('\n').filter((line) => line === 'lost').length;
   };
-  return sum(await Promise.all(workloads.map((from, i) => pingFrom(from, peersOf(workloads, i)))));
+  return sum(
+    await Promise.all(workloads.map((from, i) => pingFrom(from, selectPeers(workloads, i)))),
+  );
 }
 
 /**
- * Returns the number of frames that a host has received. The host has no workload, so it only
- * relays.
+ * Returns the number of frames that the relay host has received. That host has no workload, so all
+ * of these frames were relayed.
  */
 async function relayedFrames(host: Host): Promise<number> {
   const { WeaveNet } = await host.report();
@@ -90,7 +94,7 @@ try {
   const { open, homes } = hostsBehindNat(lab, Array(homeCount).fill('strict'), hostsEach);
   const [relay] = open;
   const hosts = homes.flatMap((home) => home.hosts);
-  const pairs = sum(hosts.map((_, i) => peersOf(hosts, i).length));
+  const pairs = sum(hosts.map((_, i) => selectPeers(hosts, i).length));
   await relay.startRouter({ password: PASSWORD });
   for (const host of hosts) {
     await host.startRouter({ password: PASSWORD, peers: [relay.address] });
@@ -103,21 +107,23 @@ try {
     Workload.plug(host, `w${i + 1}`, `10.40.0.${i + 1}/16`, WORKLOAD_MTU),
   );
   await delay(SETTLE_MS);
-  console.log(`idle traffic: ${(await rateOf(hosts, seconds)).toFixed(0)} bytes/s per host`);
+  console.log(
+    `idle traffic: ${(await measureTrafficRate(hosts, seconds)).toFixed(0)} bytes/s per host`,
+  );
 
   let before = await relayedFrames(relay);
   const firstLost = await pingPairs(workloads);
   const first = (await relayedFrames(relay)) - before;
   console.log(
-    `first ping between ${pairs} workload pairs: ${firstLost} lost, ${first} frames relayed`,
+    `first ping between ${pairs} workload pairs: ${firstLost} pings lost, ${first} frames relayed`,
   );
   await delay(DIRECT_MS);
   before = await relayedFrames(relay);
   const lost = await pingPairs(workloads);
   const relayed = (await relayedFrames(relay)) - before;
-  console.log(`second ping after 10 s: ${lost} lost, ${relayed} frames relayed`);
+  console.log(`second ping after 10 s: ${lost} pings lost, ${relayed} frames relayed`);
   console.log(
-    `idle traffic with direct connections: ${(await rateOf(hosts, seconds)).toFixed(0)} bytes/s per host`,
+    `idle traffic with direct connections: ${(await measureTrafficRate(hosts, seconds)).toFixed(0)} bytes/s per host`,
   );
   const passed = lost === 0 && relayed === 0;
   console.log(`VERDICT: ${passed ? 'passed' : 'failed'}`);

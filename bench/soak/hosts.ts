@@ -35,9 +35,15 @@ if (!(count >= 2 && count <= 200) || !(eager >= 0) || !(seconds >= 10)) {
   process.exit(2);
 }
 
-/** The wait before idle measurements. Connections needed only at startup close after one minute. */
+/**
+ * How long to wait before measuring idle CPU time. Connections that are only needed at startup
+ * close after one minute.
+ */
 const SETTLE_MS = 90_000;
-/** The maximum idle CPU time per host, relative to a host in a two-host mesh. */
+/**
+ * The maximum allowed idle CPU time per host, as a multiple of the idle CPU time in a two-host
+ * mesh.
+ */
 const MAX_RATIO = 1.5;
 const WORKLOAD_MTU = 1376;
 const PING_CONCURRENCY = 8;

@@ -30,7 +30,7 @@ const MAX_LINES = 24;
 export interface EventResult {
   readonly event: string;
   readonly node: string;
-  /** The longest gap between ping replies on either stream. */
+  /** The longest gap between replies in either of the two ping streams. */
   readonly pauseMs: number;
   /** The lines that the Weave Net containers logged around the outage. */
   readonly log: readonly string[];
@@ -39,7 +39,7 @@ export interface EventResult {
 }
 
 /** Applies one lifecycle event. `random` returns a number between 0 and 1. */
-type Event = (life: ClusterSoakTest, node: ClusterNode, random: () => number) => Promise<void>;
+type Event = (soakTest: ClusterSoakTest, node: ClusterNode, random: () => number) => Promise<void>;
 
 export const CLUSTER_LIFECYCLE_EVENTS: Readonly<Record<string, Event>> = {
   quiet: async () => {
@@ -50,7 +50,7 @@ export const CLUSTER_LIFECYCLE_EVENTS: Readonly<Record<string, Event>> = {
     await cluster.kubectlOk('rollout', 'restart', '-n', 'kube-system', 'ds/weave-net');
     await cluster.waitRollout();
   },
-  crash: async (_life, node) => {
+  crash: async (_soakTest, node) => {
     await node.exec(['pkill', '-KILL', '-x', 'weaver']);
   },
   scale: async ({ cluster }, _node, random) => {
@@ -62,7 +62,7 @@ export const CLUSTER_LIFECYCLE_EVENTS: Readonly<Record<string, Event>> = {
     await cluster.kubectlOk('delete', 'networkpolicy', 'others');
     await cluster.apply([isolation('others', 'many')]);
   },
-  kubelet: async (_life, node) => {
+  kubelet: async (_soakTest, node) => {
     node.stopPart('kubelet');
     node.startPart('kubelet');
   },
@@ -73,8 +73,8 @@ export const CLUSTER_LIFECYCLE_EVENTS: Readonly<Record<string, Event>> = {
     await cluster.waitReboot(node, before);
   },
   /** Replaces the node with a new machine that has the same name. */
-  replace: async (life, node) => {
-    const { cluster } = life;
+  replace: async (soakTest, node) => {
+    const { cluster } = soakTest;
     await node.powerOff();
     await cluster.kubectlOk('delete', 'node', node.name);
     const lost = `--field-selector=spec.nodeName=${node.name}`;
@@ -82,7 +82,7 @@ export const CLUSTER_LIFECYCLE_EVENTS: Readonly<Record<string, Event>> = {
     node.replace();
     await node.boot();
     await cluster.waitRollout();
-    await life.startPods();
+    await soakTest.startPods();
   },
 };
 
@@ -95,7 +95,7 @@ export const POWER_OFF_EVENTS: ReadonlySet<string> = new Set(['reboot', 'replace
 export class ClusterSoakTest {
   readonly cluster: Cluster;
   #streams: readonly PingStream[] = [];
-  /** A ping to the isolated pod, which must never get a reply. */
+  /** A continuous ping to the isolated pod. It must never receive a reply. */
   #forbidden: PingStream | null = null;
   #count = 0;
 
@@ -108,10 +108,10 @@ export class ClusterSoakTest {
     await cluster.apply(manifestText('base/weave-net.yaml'));
     await cluster.waitRollout();
     await cluster.apply([isolation('alone', 'alone'), isolation('others', 'many'), deployment()]);
-    const life = new ClusterSoakTest(cluster);
-    await life.startPods();
-    await life.#startStreams();
-    return life;
+    const soakTest = new ClusterSoakTest(cluster);
+    await soakTest.startPods();
+    await soakTest.#startStreams();
+    return soakTest;
   }
 
   /** Creates any test pods that are missing. */
@@ -156,7 +156,7 @@ export class ClusterSoakTest {
         : [new PingStream(node.start(pingArguments(address), `ping-${this.#count}`))];
     const [first, second] = this.cluster.nodes as [ClusterNode, ClusterNode];
     this.#streams = [...ping(first, b), ...ping(second, a)];
-    const argv = ['ip', 'netns', 'exec', await netnsOf(second, b), ...pingArguments(alone)];
+    const argv = ['ip', 'netns', 'exec', await findPodNetns(second, b), ...pingArguments(alone)];
     this.#forbidden = new PingStream(second.start(argv, `forbidden-${this.#count}`));
     await this.#waitForReplies();
   }
@@ -177,16 +177,16 @@ export class ClusterSoakTest {
   async #faults(sinceMs: number): Promise<string[]> {
     const faults: string[] = [];
     const pods = (await this.#pods()).filter(isReady);
-    const addressOf = (name: string): string =>
+    const podAddress = (name: string): string =>
       pods.find(({ metadata }) => metadata.name === name)?.status.podIP ?? '';
-    const request = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 1 ${addressOf('alone')} ${PORT}`;
+    const request = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 1 ${podAddress('alone')} ${PORT}`;
     const { stdout } = await this.cluster.kubectl('exec', 'b', '--', 'sh', '-c', request);
     const replies = this.#forbidden?.countSince(sinceMs) ?? 0;
     if (stdout.includes('open') || replies > 0) {
       faults.push(`an isolated pod was reachable (${replies} ping replies)`);
     }
-    const own = pods.filter(({ spec }) => spec.hostNetwork !== true);
-    const addresses = own.map(({ status }) => status.podIP ?? '').sort();
+    const overlayPods = pods.filter(({ spec }) => spec.hostNetwork !== true);
+    const addresses = overlayPods.map(({ status }) => status.podIP ?? '').sort();
     const duplicates = addresses.filter((address, i) => address === addresses[i - 1]);
     if (duplicates.length > 0)
       faults.push(`multiple pods have the same IP address: ${duplicates.join(' ')}`);
@@ -243,12 +243,14 @@ export class ClusterSoakTest {
   #logs(fromMs: number, toMs: number, zeroMs: number): string[] {
     const lines: (readonly [number, string])[] = [];
     for (const node of this.cluster.nodes) {
-      const folder = node.path('/var/log/pods');
-      const ours = readdirSync(folder).filter((name) => name.startsWith('kube-system_weave-net'));
-      for (const pod of ours) {
-        const place = join(folder, pod, 'weave');
-        for (const name of existsSync(place) ? readdirSync(place) : []) {
-          for (const line of readFileSync(join(place, name), 'utf8').split('\n')) {
+      const podLogsDir = node.path('/var/log/pods');
+      const routerPods = readdirSync(podLogsDir).filter((name) =>
+        name.startsWith('kube-system_weave-net'),
+      );
+      for (const pod of routerPods) {
+        const containerLogDir = join(podLogsDir, pod, 'weave');
+        for (const name of existsSync(containerLogDir) ? readdirSync(containerLogDir) : []) {
+          for (const line of readFileSync(join(containerLogDir, name), 'utf8').split('\n')) {
             const atMs = Date.parse(line.split(' ')[0] ?? '');
             if (!(atMs >= fromMs && atMs <= toMs)) continue;
             const text = line.replace(/^\S+ \S+ \S+ /, '').replace(/^(\S+) \S+ \S+ /, '$1 ');
@@ -265,7 +267,7 @@ export class ClusterSoakTest {
 }
 
 /** Returns the name of the network namespace on `node` that has the pod's address. */
-async function netnsOf(node: ClusterNode, address: string): Promise<string> {
+async function findPodNetns(node: ClusterNode, address: string): Promise<string> {
   const search =
     'for name in $(ls /run/netns); do ip netns exec $name ip -4 -o addr show | ' +
     `grep -q " ${address}/" && echo $name; done`;

@@ -6,15 +6,16 @@ import type { Workload } from '../../test/support/lab/workload.js';
 
 const ECHO_PORT = '5300';
 /**
- * The UDP echo payload sizes (first, last and step), which range from one byte to well above the
- * MTU.
+ * The first size, last size and step of the UDP echo payloads, in bytes. They range from one byte
+ * to well above the MTU.
  */
 const SIZES = ['1', '9000', '97'];
 const SIZES_LIMIT_MS = 120_000;
 const RESTART_MS = 1000;
 
 /**
- * The iperf3 client arguments for each stream. A `reverse` stream starts at the second workload.
+ * The iperf3 client arguments for each stream. A `reverse` stream is sent from the second workload
+ * to the first.
  */
 const STREAMS: readonly { readonly reverse: boolean; readonly args: readonly string[] }[] = [
   { reverse: false, args: ['-P', '2'] },
@@ -84,10 +85,10 @@ export class MixedLoad {
     const result = await from.exec(argv, { timeoutMs: (seconds + 60) * 1000 });
     server.kill('SIGTERM');
     if (result.code !== 0) {
-      const said = readFileSync(server.logPath, 'utf8').trim().slice(-400);
+      const serverLog = readFileSync(server.logPath, 'utf8').trim().slice(-400);
       this.faults.push(
         `iperf3 ${from.label} → ${to.label} ${args.join(' ')}: ${result.stderr.trim().slice(0, 200)}; ` +
-          `its server: ${said.replaceAll(/\s+/g, ' ')}`,
+          `its server: ${serverLog.replaceAll(/\s+/g, ' ')}`,
       );
       return;
     }
@@ -97,7 +98,7 @@ export class MixedLoad {
   }
 
   async #echo(): Promise<void> {
-    // Give the echo server time to start. Datagrams that are lost before then are retried.
+    // Give the echo server time to start. Any datagrams that are lost in the meantime are resent.
     await delay(RESTART_MS);
     while (!this.#ended) {
       const result = await this.#w1.agentResult<{ missing: number[]; changed: number[] }>(

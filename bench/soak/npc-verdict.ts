@@ -3,7 +3,8 @@ import type { ChurnResult } from '../npc/churn.js';
 import type { SoakCheckResult } from './verdict.js';
 
 /**
- * The fraction of allowed probes that may fail, because a busy machine occasionally drops a SYN.
+ * The fraction of probes that may fail although the policies allow them. A busy machine
+ * occasionally drops a SYN.
  */
 const REFUSED_SHARE = 0.01;
 const MIN_TRIES = 20;
@@ -15,7 +16,7 @@ export function evaluateChurnResult(result: ChurnResult): SoakCheckResult[] {
     {
       what: 'enough probes ran',
       ok: result.succeeded >= MIN_TRIES && forbidden >= MIN_TRIES && comparisons > 0,
-      detail: `${result.changes} changes, ${result.succeeded} connections succeeded, ${forbidden} failed`,
+      detail: `${result.changes} cluster changes, ${result.succeeded} connections succeeded, ${forbidden} failed`,
     },
     {
       what: 'kernel rules match the policies',

@@ -26,17 +26,20 @@ export interface SoakCheckResult {
 }
 
 /**
- * The initial fraction of the run that leak checks ignore, while the heap grows and the JIT warms
- * up.
+ * The initial fraction of the run that the leak checks ignore. During this period, the heap is
+ * still growing and the JIT compiler is warming up.
  */
 const WARM_UP_SHARE = 0.3;
 /** Runs shorter than this are allowed more memory growth, because they barely finish warming up. */
 const LONG_RUN_SECONDS = 600;
 const GROWTH_MB = { short: 24, long: 8 };
-/** The number of standard errors within which the slope is treated as noise. */
+/** A memory growth rate within this many standard errors of zero is treated as noise. */
 const NOISE = 3;
 const MIN_SAMPLES = 6;
-/** Counters that must increase between samples. Otherwise the data plane loop has stalled. */
+/**
+ * Counters that must increase between samples. If any of them does not, the data plane loop has
+ * stalled.
+ */
 const PROGRESS_COUNTERS = ['rounds', 'tapReads', 'tapWrites', 'datagramsReceived'] as const;
 
 export function evaluateSoakSamples(samples: readonly SoakSample[]): SoakCheckResult[] {

@@ -28,7 +28,10 @@ if (!(count >= 2 && count <= 200) || !(minutes >= 1)) {
   process.exit(2);
 }
 
-/** The wait before idle measurements. Connections needed only at startup close after one minute. */
+/**
+ * How long to wait before measuring idle traffic. Connections that are only needed at startup close
+ * after one minute.
+ */
 const SETTLE_MS = 120_000;
 const JOIN_MS = 30_000;
 /** The number of hosts whose traffic is captured. */

@@ -6,11 +6,11 @@ export const bareVeth: BenchmarkedSystem = {
   label: 'bare veth, no overlay',
   group: 'baseline',
   needs: {},
-  start: async (setting) => {
-    for (const host of setting.hosts) {
-      setting.lab.ip(host.netns, [`link set eth0 mtu ${setting.workloadMtu}`]);
+  start: async (network) => {
+    for (const host of network.hosts) {
+      network.lab.ip(host.netns, [`link set eth0 mtu ${network.workloadMtu}`]);
     }
-    const [from, to] = setting.hosts;
+    const [from, to] = network.hosts;
     return { from, to, pids: [] };
   },
 };

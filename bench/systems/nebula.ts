@@ -13,8 +13,8 @@ import type { BenchmarkedSystem } from '../system.js';
 const DEVICE = 'nebula0';
 const PORT = 4242;
 /**
- * The UDP socket buffer size from Nebula's example configuration. The default fits only a few GSO
- * batches.
+ * The UDP socket buffer size from Nebula's example configuration. The default buffer holds only a
+ * few GSO batches.
  */
 const SOCKET_BUFFER_BYTES = 3_412_512;
 const START_DEADLINE_MS = 5_000;
@@ -26,33 +26,33 @@ const OFFLOAD_MESSAGES = {
   'UDP GRO': /udp: GRO enabled/,
 };
 const tunnelAddress = (host: BenchHost): string => `10.78.0.${host.index}`;
-const at = (setting: BenchNetwork, name: string): string =>
-  join(setting.keepFolder, 'nebula', name);
+const at = (network: BenchNetwork, name: string): string =>
+  join(network.keepFolder, 'nebula', name);
 
-function makeCertificates(setting: BenchNetwork): void {
-  if (existsSync(join(setting.keepFolder, 'nebula'))) return;
-  mkdirSync(join(setting.keepFolder, 'nebula'), { mode: 0o700 });
-  const [crt, key] = [at(setting, 'ca.crt'), at(setting, 'ca.key')];
+function makeCertificates(network: BenchNetwork): void {
+  if (existsSync(join(network.keepFolder, 'nebula'))) return;
+  mkdirSync(join(network.keepFolder, 'nebula'), { mode: 0o700 });
+  const [crt, key] = [at(network, 'ca.crt'), at(network, 'ca.key')];
   runSync(['nebula-cert', 'ca', '-name', 'bench', '-out-crt', crt, '-out-key', key]);
-  for (const host of setting.hosts) {
+  for (const host of network.hosts) {
     const name = `h${host.index}`;
     runSync([
       ...['nebula-cert', 'sign', '-ca-crt', crt, '-ca-key', key, '-name', name],
-      ...['-ip', `${tunnelAddress(host)}/24`, '-subnets', setting.networkBehind(host)],
-      ...['-out-crt', at(setting, `${name}.crt`), '-out-key', at(setting, `${name}.key`)],
+      ...['-ip', `${tunnelAddress(host)}/24`, '-subnets', network.networkBehind(host)],
+      ...['-out-crt', at(network, `${name}.crt`), '-out-key', at(network, `${name}.key`)],
     ]);
   }
 }
 
-function configurationOf(setting: BenchNetwork, host: BenchHost): string {
-  const other = setting.otherOf(host);
+function buildConfig(network: BenchNetwork, host: BenchHost): string {
+  const other = network.otherOf(host);
   const any = [{ port: 'any', proto: 'any', host: 'any' }];
   // Nebula reads YAML, which is a superset of JSON.
   return JSON.stringify({
     pki: {
-      ca: at(setting, 'ca.crt'),
-      cert: at(setting, `h${host.index}.crt`),
-      key: at(setting, `h${host.index}.key`),
+      ca: at(network, 'ca.crt'),
+      cert: at(network, `h${host.index}.crt`),
+      key: at(network, `h${host.index}.key`),
     },
     static_host_map: { [tunnelAddress(other)]: [`${other.address}:${PORT}`] },
     lighthouse: { am_lighthouse: false, hosts: [] },
@@ -68,12 +68,12 @@ function configurationOf(setting: BenchNetwork, host: BenchHost): string {
     tun: {
       dev: DEVICE,
       use_offloads: true,
-      mtu: setting.workloadMtu,
+      mtu: network.workloadMtu,
       unsafe_routes: [
         {
-          route: setting.networkBehind(other),
+          route: network.networkBehind(other),
           via: tunnelAddress(other),
-          mtu: setting.workloadMtu,
+          mtu: network.workloadMtu,
         },
       ],
     },
@@ -81,7 +81,7 @@ function configurationOf(setting: BenchNetwork, host: BenchHost): string {
     firewall: { outbound: any, inbound: any, default_local_cidr_any: true },
     // By default, both instances would create the same control socket outside the lab's directory.
     local_api: { control: { enabled: false } },
-    // Nebula logs its offload status at info level. It logs nothing per packet at this level.
+    // Use the info level, at which Nebula logs its offload status but no per-packet messages.
     logging: { level: 'info' },
   });
 }
@@ -104,17 +104,17 @@ export const nebula: BenchmarkedSystem = {
     module: 'github.com/slackhq/nebula',
     programs: ['/cmd/nebula', '/cmd/nebula-cert'],
   },
-  start: async (setting) => {
-    makeCertificates(setting);
+  start: async (network) => {
+    makeCertificates(network);
     const ends: Endpoint[] = [];
     const pids: number[] = [];
     const logs: string[] = [];
-    for (const host of setting.hosts) {
-      const path = join(setting.lab.folder, `nebula${host.index}.yml`);
-      writeFileSync(path, configurationOf(setting, host));
-      ends.push(setting.routed(host));
-      const program = setting.start(host, ['nebula', '-config', path]);
-      await setting.waitDevice(host, DEVICE, program);
+    for (const host of network.hosts) {
+      const path = join(network.lab.folder, `nebula${host.index}.yml`);
+      writeFileSync(path, buildConfig(network, host));
+      ends.push(network.routed(host));
+      const program = network.start(host, ['nebula', '-config', path]);
+      await network.waitDevice(host, DEVICE, program);
       pids.push(program.pid);
       const startupLog = (): string | null => {
         const log = readFileSync(program.logPath, 'utf8');

@@ -11,35 +11,45 @@ import type { BenchHost, BenchNetwork } from '../setting.js';
 import type { BenchmarkedSystem } from '../system.js';
 
 const DEVICE = 'ovpn0';
-const fileOf = (setting: BenchNetwork, host: BenchHost, kind: 'key' | 'crt'): string =>
-  join(setting.keepFolder, 'openvpn', `h${host.index}.${kind}`);
+const credentialPath = (network: BenchNetwork, host: BenchHost, kind: 'key' | 'crt'): string =>
+  join(network.keepFolder, 'openvpn', `h${host.index}.${kind}`);
 
-function makeCertificates(setting: BenchNetwork): void {
-  if (existsSync(join(setting.keepFolder, 'openvpn'))) return;
-  mkdirSync(join(setting.keepFolder, 'openvpn'), { mode: 0o700 });
-  for (const host of setting.hosts) {
+function makeCertificates(network: BenchNetwork): void {
+  if (existsSync(join(network.keepFolder, 'openvpn'))) return;
+  mkdirSync(join(network.keepFolder, 'openvpn'), { mode: 0o700 });
+  for (const host of network.hosts) {
     runSync([
       ...['openssl', 'req', '-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256'],
       ...['-nodes', '-days', '2', '-subj', `/CN=h${host.index}`],
-      ...['-keyout', fileOf(setting, host, 'key'), '-out', fileOf(setting, host, 'crt')],
+      ...[
+        '-keyout',
+        credentialPath(network, host, 'key'),
+        '-out',
+        credentialPath(network, host, 'crt'),
+      ],
     ]);
   }
 }
 
-function fingerprintOf(setting: BenchNetwork, host: BenchHost): string {
-  const certificate = fileOf(setting, host, 'crt');
+function readFingerprint(network: BenchNetwork, host: BenchHost): string {
+  const certificate = credentialPath(network, host, 'crt');
   const argv = ['openssl', 'x509', '-in', certificate, '-noout', '-fingerprint', '-sha256'];
   return runSync(argv).trim().split('=')[1] as string;
 }
 
-function argvOf(setting: BenchNetwork, host: BenchHost): string[] {
-  const other = setting.otherOf(host);
+function buildArgv(network: BenchNetwork, host: BenchHost): string[] {
+  const other = network.otherOf(host);
   return [
     ...['openvpn', '--dev', DEVICE, '--dev-type', 'tap', '--proto', 'udp4', '--port', '1194'],
-    ...['--remote', other.address, '--local', host.address, '--tun-mtu', `${setting.workloadMtu}`],
+    ...['--remote', other.address, '--local', host.address, '--tun-mtu', `${network.workloadMtu}`],
     ...(host.index === 1 ? ['--tls-server', '--dh', 'none'] : ['--tls-client']),
-    ...['--cert', fileOf(setting, host, 'crt'), '--key', fileOf(setting, host, 'key')],
-    ...['--peer-fingerprint', fingerprintOf(setting, other)],
+    ...[
+      '--cert',
+      credentialPath(network, host, 'crt'),
+      '--key',
+      credentialPath(network, host, 'key'),
+    ],
+    ...['--peer-fingerprint', readFingerprint(network, other)],
     ...['--data-ciphers', 'AES-256-GCM', '--mssfix', '0', '--verb', '3'],
   ];
 }
@@ -49,14 +59,14 @@ export const openvpn: BenchmarkedSystem = {
   label: 'OpenVPN, TAP, AES-256-GCM',
   group: 'field',
   needs: { openvpn: 'openvpn', openssl: 'openssl' },
-  start: async (setting) => {
-    makeCertificates(setting);
+  start: async (network) => {
+    makeCertificates(network);
     const ends: Endpoint[] = [];
     const pids: number[] = [];
-    for (const host of setting.hosts) {
-      const program = setting.start(host, argvOf(setting, host));
-      await setting.waitDevice(host, DEVICE, program);
-      ends.push(setting.bridged(host, DEVICE));
+    for (const host of network.hosts) {
+      const program = network.start(host, buildArgv(network, host));
+      await network.waitDevice(host, DEVICE, program);
+      ends.push(network.bridged(host, DEVICE));
       pids.push(program.pid);
     }
     const [from, to] = ends as [Endpoint, Endpoint];

@@ -21,12 +21,12 @@ interface Variant {
   /** The expected cipher. `none` runs the router without a password. */
   readonly cipher: 'aegis-256' | 'aes-256-gcm' | 'nacl' | 'none';
   /**
-   * Alternative flag lists. The first list that the router accepts is used, so older versions also
-   * work.
+   * Alternative sets of router flags. The first set that the router accepts is used, so that older
+   * router versions can be benchmarked too.
    */
   readonly flags: readonly (readonly string[])[];
   readonly optional?: boolean;
-  /** The overlay that the connection must use. Defaults to `sleeve`. */
+  /** The transport (`sleeve` or `fastdp`) that the connection must use. Defaults to `sleeve`. */
   readonly overlay?: string;
   /** Whether the hosts connect over an IPv6 underlay. */
   readonly isOverIpv6?: boolean;
@@ -36,14 +36,14 @@ const AEGIS = ['--cipher', 'aegis-256'];
 const AES = ['--cipher', 'aes-256-gcm'];
 const NACL = ['--cipher', 'nacl'];
 const OVER_IPV4: readonly Variant[] = [
-  { id: 'ours-aegis', label: 'ours, AEGIS-256', cipher: 'aegis-256', flags: [AEGIS] },
-  { id: 'ours-aes', label: 'ours, AES-256-GCM', cipher: 'aes-256-gcm', flags: [AES] },
+  { id: 'ours-aegis', label: 'Weave Net, AEGIS-256', cipher: 'aegis-256', flags: [AEGIS] },
+  { id: 'ours-aes', label: 'Weave Net, AES-256-GCM', cipher: 'aes-256-gcm', flags: [AES] },
   // Older routers support only NaCl and have no --cipher flag.
-  { id: 'ours-nacl', label: 'ours, NaCl', cipher: 'nacl', flags: [NACL, []] },
-  { id: 'ours-plain', label: 'ours, plaintext', cipher: 'none', flags: [['--no-fastdp'], []] },
+  { id: 'ours-nacl', label: 'Weave Net, NaCl', cipher: 'nacl', flags: [NACL, []] },
+  { id: 'ours-plain', label: 'Weave Net, plaintext', cipher: 'none', flags: [['--no-fastdp'], []] },
   {
     id: 'ours-kernel',
-    label: 'ours, plaintext in the kernel',
+    label: 'Weave Net, plaintext in the kernel',
     cipher: 'none',
     flags: [[]],
     overlay: 'fastdp',
@@ -71,7 +71,7 @@ function engine(name: string, flags: readonly string[]): Variant[] {
     lists: readonly (readonly string[])[],
   ): Variant => ({
     id: `ours-${id}-${name}`,
-    label: `ours, ${label} ${flags.join(' ')}`,
+    label: `Weave Net, ${label} ${flags.join(' ')}`,
     cipher,
     flags: lists,
     optional: true,
@@ -104,15 +104,16 @@ async function loopDelayP99Ms(hosts: readonly Host[]): Promise<number | null> {
   return worst;
 }
 
-async function startVariant(setting: BenchNetwork, variant: Variant, flags: readonly string[]) {
-  const hosts = setting.hosts.map(
+async function startVariant(network: BenchNetwork, variant: Variant, flags: readonly string[]) {
+  const hosts = network.hosts.map(
     ({ index, netns, address, ipv6 }) =>
-      new Host(setting.lab, index, netns, [variant.isOverIpv6 === true ? ipv6 : address]),
+      new Host(network.lab, index, netns, [variant.isOverIpv6 === true ? ipv6 : address]),
   ) as [Host, Host];
   const [h1, h2] = hosts;
-  const args = ['--mtu', `${setting.workloadMtu}`, ...flags];
+  const args = ['--mtu', `${network.workloadMtu}`, ...flags];
   const password = variant.cipher === 'none' ? {} : { password: PASSWORD };
-  // Use the production default for lanes. The test harness disables them otherwise.
+  // Use the production default for the number of lanes (additional data plane threads). The test
+  // harness would otherwise disable them.
   const env = { WEAVE_LANES: 'auto' };
   await h1.startRouter({ args, env, ...password });
   await h2.startRouter({ args, env, ...password, peers: [h1.address] });
@@ -142,7 +143,7 @@ async function startVariant(setting: BenchNetwork, variant: Variant, flags: read
   };
 }
 
-function systemOf(variant: Variant): BenchmarkedSystem {
+function createSystem(variant: Variant): BenchmarkedSystem {
   let accepted: readonly string[] = [];
   return {
     id: variant.id,
@@ -159,8 +160,8 @@ function systemOf(variant: Variant): BenchmarkedSystem {
       }
       return last;
     },
-    start: (setting) => startVariant(setting, variant, accepted),
+    start: (network) => startVariant(network, variant, accepted),
   };
 }
 
-export const weaveSystems: readonly BenchmarkedSystem[] = VARIANTS.map(systemOf);
+export const weaveSystems: readonly BenchmarkedSystem[] = VARIANTS.map(createSystem);

@@ -10,31 +10,31 @@ import type { BenchHost, BenchNetwork } from '../setting.js';
 import type { BenchmarkedSystem } from '../system.js';
 
 const DEVICE = 'tinc0';
-const nameOf = (host: BenchHost): string => `bench${host.index}`;
-const folderOf = (setting: BenchNetwork, host: BenchHost): string =>
-  join(setting.keepFolder, 'tinc', nameOf(host));
+const nodeName = (host: BenchHost): string => `bench${host.index}`;
+const configDir = (network: BenchNetwork, host: BenchHost): string =>
+  join(network.keepFolder, 'tinc', nodeName(host));
 
 /**
- * Creates each host's configuration and keys. This is done once per run because key generation is
- * slow.
+ * Creates each host's tinc configuration and keys. They are reused across rounds, because key
+ * generation is slow.
  */
-function makeFolders(setting: BenchNetwork): void {
-  if (existsSync(join(setting.keepFolder, 'tinc'))) return;
-  for (const host of setting.hosts) {
-    const folder = folderOf(setting, host);
+function createConfigDirs(network: BenchNetwork): void {
+  if (existsSync(join(network.keepFolder, 'tinc'))) return;
+  for (const host of network.hosts) {
+    const folder = configDir(network, host);
     mkdirSync(join(folder, 'hosts'), { recursive: true, mode: 0o700 });
-    const conf = [`Name = ${nameOf(host)}`, 'Mode = switch', `Interface = ${DEVICE}`];
+    const conf = [`Name = ${nodeName(host)}`, 'Mode = switch', `Interface = ${DEVICE}`];
     conf.push('DeviceType = tap', 'AddressFamily = ipv4');
-    if (host.index === 2) conf.push(`ConnectTo = ${nameOf(setting.otherOf(host))}`);
+    if (host.index === 2) conf.push(`ConnectTo = ${nodeName(network.otherOf(host))}`);
     writeFileSync(join(folder, 'tinc.conf'), `${conf.join('\n')}\n`);
     // `tincd -K` appends the public key to this host file.
-    writeFileSync(join(folder, 'hosts', nameOf(host)), `Address = ${host.address}\n`);
+    writeFileSync(join(folder, 'hosts', nodeName(host)), `Address = ${host.address}\n`);
     runSync(['tincd', '-c', folder, '-K', '2048']);
   }
-  for (const host of setting.hosts) {
-    const own = readFileSync(join(folderOf(setting, host), 'hosts', nameOf(host)));
-    const other = folderOf(setting, setting.otherOf(host));
-    writeFileSync(join(other, 'hosts', nameOf(host)), own);
+  for (const host of network.hosts) {
+    const hostFile = readFileSync(join(configDir(network, host), 'hosts', nodeName(host)));
+    const other = configDir(network, network.otherOf(host));
+    writeFileSync(join(other, 'hosts', nodeName(host)), hostFile);
   }
 }
 
@@ -43,16 +43,16 @@ export const tinc: BenchmarkedSystem = {
   label: 'tinc 1.0, switch mode',
   group: 'field',
   needs: { tincd: 'tinc' },
-  start: async (setting) => {
-    makeFolders(setting);
+  start: async (network) => {
+    createConfigDirs(network);
     const ends: Endpoint[] = [];
     const pids: number[] = [];
-    for (const host of setting.hosts) {
-      const pidFile = join(setting.lab.folder, `tinc${host.index}.pid`);
-      const folder = folderOf(setting, host);
-      const program = setting.start(host, ['tincd', '-c', folder, '-D', `--pidfile=${pidFile}`]);
-      await setting.waitDevice(host, DEVICE, program);
-      ends.push(setting.bridged(host, DEVICE));
+    for (const host of network.hosts) {
+      const pidFile = join(network.lab.folder, `tinc${host.index}.pid`);
+      const folder = configDir(network, host);
+      const program = network.start(host, ['tincd', '-c', folder, '-D', `--pidfile=${pidFile}`]);
+      await network.waitDevice(host, DEVICE, program);
+      ends.push(network.bridged(host, DEVICE));
       pids.push(program.pid);
     }
     const [from, to] = ends as [Endpoint, Endpoint];

@@ -11,19 +11,19 @@ export const vpncloud: BenchmarkedSystem = {
   group: 'field',
   needs: { vpncloud: 'none, needs Rust' },
   source: { tool: 'cargo', module: 'vpncloud' },
-  start: async (setting) => {
+  start: async (network) => {
     const ends: Endpoint[] = [];
     const pids: number[] = [];
-    for (const host of setting.hosts) {
+    for (const host of network.hosts) {
       // VpnCloud needs a default route to determine its own IP address.
-      setting.lab.ip(host.netns, [`route add default via ${setting.otherOf(host).address}`]);
-      const program = setting.start(host, [
+      network.lab.ip(host.netns, [`route add default via ${network.otherOf(host).address}`]);
+      const program = network.start(host, [
         ...['vpncloud', '--type', 'tap', '--device', DEVICE, '--mode', 'switch'],
-        ...['--listen', `${PORT}`, '--peer', `${setting.otherOf(host).address}:${PORT}`],
+        ...['--listen', `${PORT}`, '--peer', `${network.otherOf(host).address}:${PORT}`],
         ...['--password', 'a-password-of-the-benchmark', '--no-port-forwarding'],
       ]);
-      await setting.waitDevice(host, DEVICE, program);
-      ends.push(setting.bridged(host, DEVICE));
+      await network.waitDevice(host, DEVICE, program);
+      ends.push(network.bridged(host, DEVICE));
       pids.push(program.pid);
     }
     const [from, to] = ends as [Endpoint, Endpoint];

@@ -10,12 +10,12 @@ export const vxlan: BenchmarkedSystem = {
   label: 'kernel VXLAN, plaintext',
   group: 'baseline',
   needs: {},
-  start: async (setting) => {
-    const ends = setting.hosts.map((host) => {
-      const remote = setting.otherOf(host).address;
+  start: async (network) => {
+    const ends = network.hosts.map((host) => {
+      const remote = network.otherOf(host).address;
       const device = `link add vx0 type vxlan id 42 remote ${remote} dstport 4789 dev eth0`;
-      setting.lab.ip(host.netns, [device]);
-      return setting.bridged(host, 'vx0');
+      network.lab.ip(host.netns, [device]);
+      return network.bridged(host, 'vx0');
     });
     const [from, to] = ends as [Endpoint, Endpoint];
     return { from, to, pids: [] };

@@ -1,7 +1,7 @@
 /**
- * Benchmarks wireguard-go. Debian's version predates its offload support. WireGuard is an L3
- * overlay, so the workload subnets are configured as allowed IPs. Source: wg(8), the wireguard-go
- * README.
+ * Benchmarks wireguard-go. The version that Debian ships has no offload support. WireGuard is an L3
+ * overlay, so the workload subnets are configured as allowed IPs.
+ * Source: wg(8), the wireguard-go README.
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -18,7 +18,7 @@ const CONTROL_DEADLINE_MS = 5_000;
  * Returns a device name that includes the PID, because all network namespaces share the control
  * socket directory.
  */
-const deviceOf = (host: BenchHost): string => `wgb${process.pid % 1_000_000}-${host.index}`;
+const deviceName = (host: BenchHost): string => `wgb${process.pid % 1_000_000}-${host.index}`;
 
 export const wireguardGo: BenchmarkedSystem = {
   id: 'wireguard-go',
@@ -31,34 +31,34 @@ export const wireguardGo: BenchmarkedSystem = {
     programs: [''],
     rename: ['wireguard', 'wireguard-go'],
   },
-  start: async (setting) => {
-    const privateKeys = setting.hosts.map(() => runSync(['wg', 'genkey']).trim());
+  start: async (network) => {
+    const privateKeys = network.hosts.map(() => runSync(['wg', 'genkey']).trim());
     const publicKeys = privateKeys.map((key) => runSync(['wg', 'pubkey'], `${key}\n`).trim());
     const ends: Endpoint[] = [];
     const pids: number[] = [];
-    for (const [index, host] of setting.hosts.entries()) {
-      const device = deviceOf(host);
-      const other = setting.otherOf(host);
-      const program = setting.start(host, ['wireguard-go', '-f', device]);
-      await setting.waitDevice(host, device, program);
-      const keyFile = join(setting.lab.folder, `wg${host.index}.key`);
+    for (const [index, host] of network.hosts.entries()) {
+      const device = deviceName(host);
+      const other = network.otherOf(host);
+      const program = network.start(host, ['wireguard-go', '-f', device]);
+      await network.waitDevice(host, device, program);
+      const keyFile = join(network.lab.folder, `wg${host.index}.key`);
       writeFileSync(keyFile, `${privateKeys[index]}\n`, { mode: 0o600 });
       const configure = (): boolean => {
         runSync([
           ...['ip', 'netns', 'exec', host.netns, 'wg', 'set', device],
           ...['listen-port', `${PORT}`, 'private-key', keyFile],
           ...['peer', publicKeys[1 - index] as string, 'endpoint', `${other.address}:${PORT}`],
-          ...['allowed-ips', setting.networkBehind(other)],
+          ...['allowed-ips', network.networkBehind(other)],
         ]);
         return true;
       };
       // The control socket is created shortly after the device, so retry.
       await waitFor('the wireguard-go control socket', CONTROL_DEADLINE_MS, configure);
-      ends.push(setting.routed(host));
-      setting.lab.ip(host.netns, [
-        `link set ${device} mtu ${setting.workloadMtu}`,
+      ends.push(network.routed(host));
+      network.lab.ip(host.netns, [
+        `link set ${device} mtu ${network.workloadMtu}`,
         `link set ${device} up`,
-        `route add ${setting.networkBehind(other)} dev ${device}`,
+        `route add ${network.networkBehind(other)} dev ${device}`,
       ]);
       pids.push(program.pid);
     }

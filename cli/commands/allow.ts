@@ -84,8 +84,8 @@ function enforcementGaps(report: Report): string[] {
 }
 
 /**
- * Asks for confirmation before restricting a host, because an administrator may be logged in to it
- * over the overlay.
+ * Asks for confirmation before restricting access to a host, because the rule could cut off an
+ * administrator who is logged in to that host over the overlay.
  */
 async function confirmRestriction(
   { restrictedHosts, cutOff }: RuleReply,

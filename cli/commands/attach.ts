@@ -39,12 +39,12 @@ export const attach: Command = {
   options: [
     ADDRESS_HELP,
     WORKLOAD_HELP,
-    ['--name NAME', 'DNS name for the addresses; may be given several times'],
+    ['--name NAME', 'DNS name to register for the workload; may be given several times'],
     ['--anycast', 'allow other workloads to use the same address'],
     ['--no-gateway', 'do not configure a default route or DNS server in a network namespace'],
     ['--no-multicast-route', 'do not route multicast (224.0.0.0/4) through the overlay'],
-    ['--without-dns', 'do not register DNS names for the addresses'],
-    ['--rewrite-hosts', "write the addresses into the container's /etc/hosts"],
+    ['--without-dns', 'do not register DNS names for the workload'],
+    ['--rewrite-hosts', "write the container's overlay addresses to its /etc/hosts"],
     [
       '--add-host NAME:ADDRESS',
       "add an entry to the container's /etc/hosts; may be given several times",
@@ -93,7 +93,8 @@ function parseAddedHost(text: string): string {
 }
 
 /**
- * Locates the container's /etc/hosts. Call this before making any changes.
+ * Locates the container's /etc/hosts file. Call this before attaching the container, so that a
+ * failure leaves nothing changed.
  * @throws {CommandFailure} If the target is not a local container.
  */
 async function findHosts(target: string, { host, env }: CommandContext): Promise<ContainerHosts> {

@@ -46,8 +46,8 @@ export const bugreport: Command = {
 type Section = readonly [title: string, content: string];
 
 /**
- * Collects the output of the main diagnostic commands, which any local user may read. If a command
- * fails, its section contains the error.
+ * Collects the output of the main diagnostic commands. This output needs no redaction, because any
+ * local user can read it. If a command fails, its section contains the error message.
  */
 async function collectRouterSections(context: CommandContext): Promise<Section[]> {
   const { router } = context;
@@ -78,8 +78,8 @@ async function collectRouterSections(context: CommandContext): Promise<Section[]
     }),
     await part('weave status', () => router.statusPage(null)),
   ];
-  for (const page of STATUS_PAGES.keys()) {
-    sections.push(await part(`weave status ${page}`, () => router.statusPage(page)));
+  for (const view of STATUS_PAGES.keys()) {
+    sections.push(await part(`weave status ${view}`, () => router.statusPage(view)));
   }
   return [
     ...sections,

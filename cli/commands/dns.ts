@@ -15,7 +15,7 @@ import { expectNoArgs, expectOneArg, parseCommandArgs } from '../parse-args.js';
 const EXTERN = 'weave:extern';
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 
-const isAddress = (word: string): boolean => IPV4.test(word) || word.includes(':');
+const isAddress = (arg: string): boolean => IPV4.test(arg) || arg.includes(':');
 
 interface RecordArgs {
   readonly container: string | null;
@@ -38,7 +38,7 @@ async function parseRecordArgs(args: readonly string[]): Promise<RecordArgs> {
   if (records.length > 1) throw new UsageFailure('expected only one of --cname and --srv');
   const [name = null] = names;
   const [record = null] = records;
-  const end = positionals.findIndex((word) => !isAddress(word));
+  const end = positionals.findIndex((arg) => !isAddress(arg));
   const addresses = end < 0 ? positionals : positionals.slice(0, end);
   const rest = end < 0 ? [] : positionals.slice(end);
   const [container = null] = rest;
@@ -58,7 +58,7 @@ async function parseRecordArgs(args: readonly string[]): Promise<RecordArgs> {
 }
 
 /** Returns the addresses that were given, or all of the container's addresses by default. */
-async function addressesOf(
+async function resolveAddresses(
   recordArgs: RecordArgs,
   context: CommandContext,
 ): Promise<readonly string[]> {
@@ -73,11 +73,14 @@ async function addressesOf(
   return cidrs.map((cidr) => cidr.split('/')[0] as string);
 }
 
-async function recordsOf(recordArgs: RecordArgs, context: CommandContext): Promise<NameRecord[]> {
+async function buildRecords(
+  recordArgs: RecordArgs,
+  context: CommandContext,
+): Promise<NameRecord[]> {
   const { container, name, record } = recordArgs;
   const owner = { container: container ?? EXTERN, name };
   if (record !== null) return [{ ...owner, data: record }];
-  const addresses = await addressesOf(recordArgs, context);
+  const addresses = await resolveAddresses(recordArgs, context);
   return addresses.map((address) => ({ ...owner, data: { address } }));
 }
 
@@ -105,7 +108,7 @@ export const dnsAdd: Command = {
   options: [...NAME_HELP, ...RECORD_HELP],
   async run(args, context) {
     const recordArgs = await parseRecordArgs(args);
-    const records = await recordsOf(recordArgs, context);
+    const records = await buildRecords(recordArgs, context);
     const checkAlive = recordArgs.container !== null && recordArgs.record === null;
     for (const record of records) await context.router.addName(record, { checkAlive });
     printResult(context, '', { ...recordArgs, changed: records.length });
@@ -124,7 +127,7 @@ export const dnsRemove: Command = {
   options: [...NAME_HELP, ...RECORD_HELP],
   async run(args, context) {
     const recordArgs = await parseRecordArgs(args);
-    const records = await recordsOf(recordArgs, context);
+    const records = await buildRecords(recordArgs, context);
     for (const record of records) await context.router.removeName(record);
     printResult(context, '', { ...recordArgs, changed: records.length });
     return EXIT.ok;
@@ -145,7 +148,10 @@ export const dnsLookup: Command = {
   },
 };
 
-/** Prints nothing if DNS is disabled, so that `docker run $(weave dns-args) …` still works. */
+/**
+ * `weave dns-args` prints nothing if DNS is disabled, so that `docker run $(weave dns-args) …`
+ * still works.
+ */
 export const dnsArgs: Command = {
   name: 'dns-args',
   summary: "print the options that make 'docker run' use the router's DNS",

@@ -28,7 +28,7 @@ const shellQuote = (text: string): string =>
 
 export const env: Command = {
   name: 'env',
-  summary: 'print shell variables that make Docker clients use the proxy',
+  summary: 'print shell variables that point Docker at the Weave Net Docker API proxy',
   usage: ['env [--restore]'],
   options: [['--restore', 'print the previous value of DOCKER_HOST']],
   async run(args, context) {
@@ -55,7 +55,7 @@ export const env: Command = {
 
 export const config: Command = {
   name: 'config',
-  summary: 'print the option that makes a docker command use the proxy',
+  summary: 'print the docker option that selects the Weave Net Docker API proxy',
   usage: ['config'],
   async run(args, context) {
     expectNoArgs(args);

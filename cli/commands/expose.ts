@@ -25,7 +25,7 @@ export const expose: Command = {
     ADDRESS_HELP,
     ['--without-masquerade', 'do not masquerade traffic from workloads to other networks'],
     ['--anycast', 'allow other hosts or workloads to use the same address'],
-    ['-h FQDN', 'DNS name for the addresses'],
+    ['-h FQDN', 'DNS name to register for the exposed addresses'],
   ],
   async run(args, context) {
     const { addresses: requested, rest } = splitAddressArguments(args);

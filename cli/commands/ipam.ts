@@ -26,7 +26,7 @@ export const ipam: Command = {
 
 export const prime: Command = {
   name: 'prime',
-  summary: 'wait until addresses can be allocated',
+  summary: 'wait until IPAM is ready to allocate IP addresses',
   usage: ['prime'],
   async run(args, context) {
     expectNoArgs(args);
@@ -44,7 +44,7 @@ export const rmpeer: Command = {
     ['PEER', 'peer name or nickname'],
     [
       '--force',
-      'proceed even if this host cannot confirm that the peer is down; try without it first',
+      'proceed even if this host cannot confirm that the peer is down; use only as a last resort',
     ],
   ],
   async run(args, context) {

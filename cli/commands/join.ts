@@ -71,7 +71,7 @@ export const join: Command = {
     ['PEER', 'HOST[:PORT] of the router that issued the token'],
     [
       'TOKEN',
-      "the token from 'weave join-token'; as an argument it is briefly visible to other local users (default: read from standard input)",
+      "the token from 'weave join-token'; other local users can briefly see it on the command line (default: read from standard input)",
     ],
     ['--token-file FILE', 'read the token from this file'],
     [
@@ -92,8 +92,8 @@ export const join: Command = {
       context,
       "Weave Net is already running on this host; run 'weave stop' first to join another network",
     );
-    // Check this first, so that a single-use token is not wasted on a host that cannot run a
-    // router.
+    // Check the requirements before redeeming the token, so that a single-use token is not wasted
+    // on a host that cannot run a router.
     checkHostRequirements(context);
     const hasToken = args[0]?.startsWith('-') === false;
     const given = withoutOption('token-file', hasToken ? args.slice(1) : args);
@@ -116,8 +116,8 @@ export const join: Command = {
 };
 
 /**
- * Launches the router after a join. The token is already spent, so a failure explains how to retry
- * without it.
+ * Launches the router after a join. The token has already been used at this point, so on failure
+ * the error message explains how to retry without a token.
  */
 async function launchJoined(args: readonly string[], context: CommandContext): Promise<number> {
   const hint =
@@ -158,10 +158,12 @@ async function redeemToken(
   const args = Object.entries(options)
     .filter(([name]) => optionValue(name, given) === null)
     .map(([name, value]) => `--${name}=${value}`);
-  // A router dials peers on its own port by default, so name the peer's port if --port was given.
+  // By default, a router dials peers on the port that it listens on itself. If --port was given,
+  // the peer's port must therefore be specified explicitly.
   const needsPort = optionValue('port', given) !== null && parseTargetAddress(peer).port === null;
   args.push(...given, needsPort ? withPort(peer, Number(options.port ?? BASE_PORT)) : peer);
-  // Clear any existing password, or the unencrypted network would reject this host.
+  // The network is unencrypted. Clear any existing password, because the other hosts would
+  // otherwise reject this host.
   if (password === null) return ['--password=', ...args];
   const givenPath = optionValue('password-file', given);
   const path = givenPath ?? DEFAULT_PASSWORD_PATH;

@@ -38,7 +38,7 @@ async function findRouter(context: CommandContext): Promise<RunningRouter | null
 }
 
 /**
- * Finds the running router in order to stop it. Returns null if none responds.
+ * Returns the running router so that the caller can stop it, or null if no router responds.
  * @throws {CommandFailure} If it is a Weave Net 2 router, which has to be stopped through Docker.
  */
 export async function findRunningRouter(context: CommandContext): Promise<RunningRouter | null> {
@@ -172,7 +172,7 @@ async function launchAndWait(request: LaunchRequest, context: CommandContext) {
       );
     }
     const router = await findRouter(context);
-    // Compare PIDs because a different router may respond in the meantime.
+    // Compare PIDs, because the response may come from a router other than the one just started.
     if (router !== null && (launched.pid === null || launched.pid === router.pid)) return router;
     if (host.nowMs() > deadlineMs) {
       throw new CommandFailure(
@@ -217,7 +217,7 @@ export function parseLaunchRequest(
   }
   if (context.socketOption !== null) options.unshift(`--socket=${context.socketOption}`);
   if (password !== '') return { options, password, logFile, isPermanent };
-  // Pass an empty password as an option, because an empty variable would not override the config
-  // file.
+  // Pass an empty password as an option, because an empty WEAVE_PASSWORD would not override the
+  // password in the config file.
   return { options: ['--password=', ...options], password: null, logFile, isPermanent };
 }

@@ -20,8 +20,10 @@ interface KnownHost {
   /** Fingerprint of the host key, or null for a legacy peer, which has no key. */
   readonly fingerprint: string | null;
   /** Peer name of the host that issued this host's join token. */
-  readonly letInBy: string | null;
-  /** When the host joined, if that was recently. See `ReportMembers`. */
+  readonly admittedBy: string | null;
+  /**
+   * The time at which the host joined, or null if it did not join recently. See `ReportMembers`.
+   */
   readonly newSince: string | null;
   readonly hasLeft: boolean;
 }
@@ -32,8 +34,8 @@ export const remove: Command = {
   usage: ['remove [--yes] [--keep-new] [--undo] HOST...'],
   options: [
     ['HOST', "nickname, overlay address, peer name or fingerprint, as shown by 'weave status'"],
-    ['--keep-new', 'trust and keep the hosts that joined within the last day'],
-    ['--undo', 'readmit the hosts that HOST removed'],
+    ['--keep-new', 'do not also remove the hosts that joined within the last day'],
+    ['--undo', 'readmit the hosts that were removed by HOST'],
     ['--yes', 'do not ask for confirmation'],
   ],
   async run(args, context) {
@@ -42,11 +44,11 @@ export const remove: Command = {
     });
     if (positionals.length === 0) throw new UsageFailure('expected a host');
     const report = await context.router.report();
-    const hosts = hostsOf(report);
+    const hosts = listHosts(report);
     const gone = switches.has('undo') ? removedHosts(report) : [];
     // Deduplicate by peer name, because a host that has rejoined is listed once per key.
     const all = [...new Map([...gone, ...hosts].map((host) => [host.peer, host])).values()];
-    const removed = [...new Set(positionals.map((word) => findHost(word, all)))];
+    const removed = [...new Set(positionals.map((query) => findHost(query, all)))];
     if (removed.some(({ peer }) => peer === report.Router.Name)) {
       const text =
         "a host cannot remove itself; run this command on another host, or run 'weave reset' here";
@@ -62,12 +64,15 @@ export const remove: Command = {
         `${names} has not removed any hosts. To readmit a removed host, run 'weave join-token'`,
       );
     }
-    const isSuspect = ({ letInBy, newSince }: KnownHost): boolean =>
-      newSince !== null || removed.some(({ peer }) => peer === letInBy);
+    const isSuspect = ({ admittedBy, newSince }: KnownHost): boolean =>
+      newSince !== null || removed.some(({ peer }) => peer === admittedBy);
     const recentHosts = hosts.filter((host) => !removed.includes(host) && isSuspect(host));
     context.note(`Without a new join token, ${names} cannot rejoin, even from a copy of its disk.`);
     if (recentHosts.length > 0 && !switches.has('keep-new')) {
-      const labelled = recentHosts.map((host) => ({ ...host, nickname: withTime(host) }));
+      const labelled = recentHosts.map((host) => ({
+        ...host,
+        nickname: formatNameWithJoinTime(host),
+      }));
       context.note(
         `These hosts may have joined using credentials from ${names}: ${list(labelled)}.`,
       );
@@ -76,7 +81,7 @@ export const remove: Command = {
         : await context.host.confirm('Do you trust these hosts?');
       if (stay === null) {
         const text =
-          'nothing was changed: add --keep-new to keep these hosts, or list them to remove them too';
+          'nothing was changed: add --keep-new to keep these hosts, or name them as arguments to remove them too';
         throw new CommandFailure(EXIT.failed, text);
       }
       if (!stay) removed.push(...recentHosts.splice(0));
@@ -107,7 +112,7 @@ export const password: Command = {
     const { positionals, switches } = await parseCommandArgs(args, { switches: ['yes'] });
     if (positionals.join(' ') !== 'rotate') throw new UsageFailure("expected 'rotate'");
     const report = await context.router.report();
-    const hasLegacyPeers = warnAboutLegacyPeers(hostsOf(report), [], report, context);
+    const hasLegacyPeers = warnAboutLegacyPeers(listHosts(report), [], report, context);
     if (hasLegacyPeers && !switches.has('yes')) await confirm('Change the password?', context);
     await change({ removed: [], back: [] }, 'Done', context);
     return EXIT.ok;
@@ -115,12 +120,12 @@ export const password: Command = {
 };
 
 /** Returns all members, followed by the peers that have no host key. */
-function hostsOf({ Router, WeaveNet }: Report): readonly KnownHost[] {
+function listHosts({ Router, WeaveNet }: Report): readonly KnownHost[] {
   const members = WeaveNet?.Members ?? null;
   if (members === null) {
     throw new CommandFailure(
       EXIT.failed,
-      'this network has no password, so hosts cannot be excluded from it; to set a password, restart all hosts together',
+      'hosts cannot be removed from this network because it has no password; to set a password, restart all hosts together',
     );
   }
   const withKey = members.Hosts.map(
@@ -128,10 +133,10 @@ function hostsOf({ Router, WeaveNet }: Report): readonly KnownHost[] {
       peer: Peer,
       nickname: NickName,
       fingerprint: Fingerprint,
-      letInBy: AdmittedBy,
+      admittedBy: AdmittedBy,
       hasLeft: HasLeft,
       newSince: NewSince,
-      ...overlayNameOf(Peer, WeaveNet),
+      ...findOverlayName(Peer, WeaveNet),
     }),
   );
   const known = new Set(withKey.map(({ peer }) => peer));
@@ -140,15 +145,15 @@ function hostsOf({ Router, WeaveNet }: Report): readonly KnownHost[] {
     peer: Name,
     nickname: NickName,
     fingerprint: null,
-    letInBy: null,
+    admittedBy: null,
     hasLeft: false,
     newSince: null,
-    ...overlayNameOf(Name, WeaveNet),
+    ...findOverlayName(Name, WeaveNet),
   }));
   return [...withKey, ...withoutKey];
 }
 
-function overlayNameOf(peer: string, extras: Report['WeaveNet']) {
+function findOverlayName(peer: string, extras: Report['WeaveNet']) {
   const { Address = '', Hostname = '' } =
     (extras?.Hosts ?? []).find((host) => host.Peer === peer) ?? {};
   return { address: Address, hostname: Hostname.replace(/\.$/, '') };
@@ -162,15 +167,15 @@ const removedHosts = ({ WeaveNet }: Report): readonly (KnownHost & { removedBy: 
     fingerprint: Fingerprint,
     address: '',
     hostname: '',
-    letInBy: null,
+    admittedBy: null,
     newSince: null,
     hasLeft: true,
     removedBy: RemovedBy,
   }));
 
-function findHost(word: string, hosts: readonly KnownHost[]): KnownHost {
+function findHost(query: string, hosts: readonly KnownHost[]): KnownHost {
   const named = hosts.filter(({ peer, nickname, fingerprint, address, hostname }) =>
-    [peer, nickname, fingerprint, address, hostname].includes(word),
+    [peer, nickname, fingerprint, address, hostname].includes(query),
   );
   const present = named.filter(({ hasLeft }) => !hasLeft);
   const found = present.length > 0 ? present : named;
@@ -179,14 +184,14 @@ function findHost(word: string, hosts: readonly KnownHost[]): KnownHost {
   const choice = found.map(({ peer, address }) => (address === '' ? peer : `${peer} (${address})`));
   const text =
     host === undefined
-      ? `no host "${word}" in this network; 'weave status members' lists them`
-      : `several hosts are named ${word}; choose one: ${choice.join(', ')}`;
+      ? `no host "${query}" in this network; 'weave status members' lists them`
+      : `several hosts are named ${query}; choose one: ${choice.join(', ')}`;
   throw new CommandFailure(EXIT.failed, text);
 }
 
 /**
- * Warns that legacy peers will be disconnected, because they cannot receive a new password. Returns
- * whether there are any.
+ * Warns that legacy peers will be disconnected, because they cannot receive the new network
+ * password. Returns true if the network has any such peers.
  */
 function warnAboutLegacyPeers(
   hosts: readonly KnownHost[],
@@ -221,8 +226,8 @@ async function change(
   done: string,
   context: CommandContext,
 ): Promise<void> {
-  const namesOf = (hosts: readonly KnownHost[]): string[] => hosts.map(({ peer }) => peer);
-  const request = { remove: namesOf(removed), back: namesOf(back) };
+  const peerNames = (hosts: readonly KnownHost[]): string[] => hosts.map(({ peer }) => peer);
+  const request = { remove: peerNames(removed), back: peerNames(back) };
   const reply = await context.router.call(CHANGE_MEMBERS, request);
   const { members, awaited, addresses, faults } = reply;
   const updated = members - awaited.length;
@@ -244,7 +249,7 @@ async function change(
 }
 
 /** Formats a host's name with its join time if it joined recently, such as `host9 (21:04)`. */
-function withTime({ nickname, peer, newSince }: KnownHost): string {
+function formatNameWithJoinTime({ nickname, peer, newSince }: KnownHost): string {
   const name = nickname || peer;
   return newSince === null ? name : `${name} (${new Date(newSince).toTimeString().slice(0, 5)})`;
 }

@@ -40,7 +40,7 @@ export const ping: Command = {
       switches: ['sweep'],
       values: ['count', 'interval', 'size'],
     });
-    const word = expectOneArg(positionals, 'a host, an address or a workload');
+    const targetName = expectOneArg(positionals, 'a host, an address or a workload');
     const number = (name: string, defaultValue: number, least: number, most: number): number =>
       parseNumberOption(name, values.get(name)?.at(-1), defaultValue, least, most);
     const count = Math.round(number('count', DEFAULT_COUNT, 1, MAX_COUNT));
@@ -49,7 +49,7 @@ export const ping: Command = {
     const { router } = context;
     const [report, target] = await Promise.all([
       router.report(),
-      router.call(ENDPOINT_LOOKUP, { name: word }),
+      router.call(ENDPOINT_LOOKUP, { name: targetName }),
     ]);
     const run = new PingSession(context, report, target);
     if (switches.has('sweep')) return await run.sweep();
@@ -105,7 +105,7 @@ class PingSession {
       if (!json && peer === null && reply.peer !== null)
         stdout(`${this.#describeLocation(reply.peer)}\n`);
       peer ??= reply.peer;
-      if (!json) stdout(`${answerText(reply.milliseconds)}\n`);
+      if (!json) stdout(`${formatReply(reply.milliseconds)}\n`);
     }
     const answered = times.filter((ms) => ms !== null).sort((a, b) => a - b);
     const lossPercent = Math.round((1000 * (count - answered.length)) / count) / 10;
@@ -125,14 +125,14 @@ class PingSession {
     if (json) stdout(`${JSON.stringify({ ...summary, way, milliseconds: times, advice })}\n`);
     else {
       const { least, median, most } = summary;
-      const figures = least === null ? '' : `; min ${least}, median ${median}, max ${most} ms`;
-      stdout(`${count} ${count === 1 ? 'probe' : 'probes'}, ${lossPercent} % loss${figures}\n`);
+      const statistics = least === null ? '' : `; min ${least}, median ${median}, max ${most} ms`;
+      stdout(`${count} ${count === 1 ? 'probe' : 'probes'}, ${lossPercent} % loss${statistics}\n`);
       if (advice !== null) stdout(`${advice}\n`);
     }
     return answered.length > 0 ? EXIT.ok : EXIT.failed;
   }
 
-  /** Probes the next hop with increasing packet sizes to detect path MTU problems. */
+  /** Sends probes of increasing size to the next hop, to detect path MTU problems. */
   async sweep(): Promise<number> {
     const { host, router, json, stdout } = this.#context;
     const { address } = this.#target;
@@ -160,7 +160,7 @@ class PingSession {
         await host.sleep(SWEEP_INTERVAL_MS);
       }
       results.push({ bytes, answers });
-      if (!json) stdout(`${String(bytes).padStart(6)} bytes: ${sweepText(answers)}\n`);
+      if (!json) stdout(`${String(bytes).padStart(6)} bytes: ${formatSweepResult(answers)}\n`);
     }
     const verdict = summariseSweep(results, mtu);
     if (json) stdout(`${JSON.stringify({ peer, mtu, sizes: results, verdict })}\n`);
@@ -169,15 +169,15 @@ class PingSession {
   }
 
   /**
-   * Returns the next hop towards a peer, which is the router that probes are sent to.
+   * Returns the next hop towards a peer. Probes are sent to that neighbouring router.
    * @throws {CommandFailure} If the peer is unreachable or is this host.
    */
   #nextHop(peer: string | null): string {
-    const { Name: own } = this.#report.Router;
-    if (peer === own) {
+    const { Name: localPeer } = this.#report.Router;
+    if (peer === localPeer) {
       throw new CommandFailure(EXIT.badInput, `${this.#target.label} is this host`);
     }
-    const hops = peer === null ? null : findMeshRoute(own, peer, this.#report);
+    const hops = peer === null ? null : findMeshRoute(localPeer, peer, this.#report);
     const next = hops?.[1];
     if (next !== undefined) return next;
     throw new CommandFailure(
@@ -195,12 +195,12 @@ class PingSession {
   }
 
   #describeLocation(peer: string): string {
-    const { Name: own } = this.#report.Router;
+    const { Name: localPeer } = this.#report.Router;
     const { address, label } = this.#target;
     const name = hostLabel(peer, this.#report);
     const what = address === null ? name : `${label} is on ${name}`;
-    if (peer === own) return `${address === null ? name : label} is on this host`;
-    const hops = findMeshRoute(own, peer, this.#report) ?? [];
+    if (peer === localPeer) return `${address === null ? name : label} is on this host`;
+    const hops = findMeshRoute(localPeer, peer, this.#report) ?? [];
     const next = hops[1];
     if (next === undefined) return what;
     const way = describeLink(getLinkDetails(next, this.#report));
@@ -217,16 +217,16 @@ class PingSession {
     const registered = this.#report.DNS?.Entries?.find(
       ({ Address, Tombstone }) => Address === address && Tombstone === 0,
     );
-    const home = peer ?? registered?.Origin ?? null;
-    if (home === null)
+    const ownerPeer = peer ?? registered?.Origin ?? null;
+    if (ownerPeer === null)
       return "the address is not in use, or its host is unreachable; see 'weave status'";
-    const name = hostLabel(home, this.#report);
-    if (home === this.#report.Router.Name) {
+    const name = hostLabel(ownerPeer, this.#report);
+    if (ownerPeer === this.#report.Router.Name) {
       return "the address belongs to this host; check with 'weave ps' that the workload is still running";
     }
-    const next = findMeshRoute(this.#report.Router.Name, home, this.#report)?.[1];
+    const next = findMeshRoute(this.#report.Router.Name, ownerPeer, this.#report)?.[1];
     if (next === undefined)
-      return `the address belongs to ${name}, which is unreachable: ${this.#unreachableReason(home)}`;
+      return `the address belongs to ${name}, which is unreachable: ${this.#unreachableReason(ownerPeer)}`;
     const { milliseconds } = await this.#context.router.call(
       PING,
       pingQuery({ peer: next, packetBytes: 64 }),
@@ -237,9 +237,9 @@ class PingSession {
   }
 }
 
-const answerText = (ms: number | null): string => (ms === null ? 'no reply' : `${ms} ms`);
+const formatReply = (ms: number | null): string => (ms === null ? 'no reply' : `${ms} ms`);
 
-const sweepText = (answers: number): string =>
+const formatSweepResult = (answers: number): string =>
   answers === SWEEP_COUNT
     ? 'ok'
     : answers === 0

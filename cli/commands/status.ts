@@ -48,35 +48,40 @@ export const status: Command = {
   ],
   async run(args, context) {
     const { positionals, switches } = await parseCommandArgs(args, { switches: ['full'] });
-    const [page = null, ...others] = positionals;
+    const [view = null, ...others] = positionals;
     expectNoArgs(others);
-    if (page === 'npc') return await printPolicyStatus(context);
-    if (page !== null && !STATUS_PAGES.has(page)) {
+    if (view === 'npc') return await printPolicyStatus(context);
+    if (view !== null && !STATUS_PAGES.has(view)) {
       // The error message must start with the same text as in Weave Net 2.
-      const near = closestWord(page, [...STATUS_PAGES.keys(), 'npc']);
+      const near = closestWord(view, [...STATUS_PAGES.keys(), 'npc']);
       const hint = near === undefined ? '' : `; did you mean 'weave status ${near}'?`;
-      throw new CommandFailure(EXIT.failed, `Invalid 'weave status' sub-command: ${page}${hint}`);
+      throw new CommandFailure(EXIT.failed, `Invalid 'weave status' sub-command: ${view}${hint}`);
     }
     const { router, host, json, stdout } = context;
     if (json) {
-      stdout(`${await failIfRouterUnreachable(jsonPage(page, router))}\n`);
+      stdout(`${await failIfRouterUnreachable(fetchViewAsJson(view, router))}\n`);
       return EXIT.ok;
     }
-    // This request also determines the exit code, which must not depend on the terminal.
-    const body = await failIfRouterUnreachable(router.statusPage(page));
-    const text = page === null ? `\n${body}\n` : body;
+    // Always request the plain status, because its result determines the exit code. The exit code
+    // must be the same with and without a terminal.
+    const body = await failIfRouterUnreachable(router.statusPage(view));
+    const text = view === null ? `\n${body}\n` : body;
     if (host.terminalRows() === null) {
       stdout(text);
       return EXIT.ok;
     }
-    const summary = page === null && !switches.has('full') ? await fetchSummary(context) : null;
-    // A Weave Net 2 router does not escape control characters in the nicknames of its peers.
+    const summary = view === null && !switches.has('full') ? await fetchSummary(context) : null;
+    // Escape control characters, because a Weave Net 2 router does not escape them in peer
+    // nicknames.
     stdout(summary ?? text.split('\n').map(escapeUnprintable).join('\n'));
     return EXIT.ok;
   },
 };
 
-/** Returns null, after printing the reason, if the router cannot supply the data for a verdict. */
+/**
+ * Returns the health summary. If the router cannot supply the data, prints the reason and returns
+ * null.
+ */
 async function fetchSummary(context: CommandContext): Promise<string | null> {
   const { router, note } = context;
   try {
@@ -101,15 +106,15 @@ async function fetchSummary(context: CommandContext): Promise<string | null> {
  * Returns a status view as JSON. Avoids parsing the response where possible, to preserve 64-bit
  * integers.
  */
-async function jsonPage(page: string | null, router: RouterClient): Promise<string> {
+async function fetchViewAsJson(view: string | null, router: RouterClient): Promise<string> {
   const part = (field: string): Promise<string> => router.renderReport(`{{json ${field}}}`);
-  if (page === null) return await part('.');
-  // This request fails if the feature is disabled. A template cannot distinguish disabled from
-  // empty.
-  await router.statusPage(page);
-  const text = await part(STATUS_PAGES.get(page) as string);
+  if (view === null) return await part('.');
+  // Request the text view first, so that the command fails if the feature is disabled. The template
+  // output is the same for a disabled feature and an empty list.
+  await router.statusPage(view);
+  const text = await part(STATUS_PAGES.get(view) as string);
   if (text === 'null') return '[]';
-  if (page !== 'connections') return text;
+  if (view !== 'connections') return text;
   const connections = JSON.parse(text) as { readonly Address: string }[];
   const extras = JSON.parse(await part('.WeaveNet.Connections')) as { readonly Address: string }[];
   return JSON.stringify(

@@ -8,7 +8,10 @@ import { findRunningRouter, type RunningRouter } from './launch.js';
 
 const STOP_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
-/** Time for the router to announce the transfer of its address ranges to its neighbours. */
+/**
+ * How long to wait for the router to tell its neighbours that it has transferred its address
+ * ranges.
+ */
 const LEAVE_DELAY_MS = 500;
 
 export const stop: Command = {
@@ -40,14 +43,15 @@ export const reset: Command = {
     const router = await findRunningRouter(context);
     const problems: string[] = [];
     if (router !== null) {
-      // Hand over the address ranges first, because the reset closes all connections.
+      // Transfer the address ranges to another peer first, because the reset closes all
+      // connections.
       await context.router.leaveRing();
       await context.host.sleep(LEAVE_DELAY_MS);
       const isCutOff = getMembershipState(await context.router.report()) === 'cut off';
       const dbPrefix = await context.router.reset();
       await stopRouter(router, context);
-      // The router deletes its files just before it exits and cannot report failures, so retry
-      // here.
+      // The router deletes its state files just before it exits, when it can no longer report
+      // errors. Delete them again here to detect any failure.
       problems.push(...context.host.removeFiles(dbPrefix));
       if (isCutOff) {
         context.note(
@@ -90,7 +94,8 @@ export const reset: Command = {
 };
 
 /**
- * Warns about containers on plugin networks. Docker calls the router whenever one starts or stops.
+ * Warns if any containers are attached through the Docker network plugin. Docker needs the router
+ * in order to start or stop those containers.
  */
 async function warnAboutContainers(context: CommandContext): Promise<void> {
   const containers = (await context.router.report()).WeaveNet?.Docker?.Containers ?? [];
@@ -111,7 +116,7 @@ async function stopRouter(router: RunningRouter, context: CommandContext): Promi
   await client.stop();
   if (!host.isRouter(router.pid)) {
     if (host.isAlive(router.pid)) {
-      context.note(`Warning: process ${router.pid} is not a Weave router; leaving it alone`);
+      context.note(`Warning: process ${router.pid} is not a Weave router, so it was not stopped`);
     }
     return;
   }

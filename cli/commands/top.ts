@@ -25,7 +25,9 @@ const DEFAULT_SECONDS = 2;
 const CLEAR = '\u001b[H\u001b[2J';
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT', 'LOSS', 'SENT', 'RECEIVED'] as const;
 const FLOW_COLUMNS = ['FROM', 'TO', 'SERVICE', 'RATE'] as const;
-/** Terminal lines reserved for the heading, the drop counts and the overflow line. */
+/**
+ * Number of terminal lines reserved for the heading, the drop counts and the "… and N more" line.
+ */
 const OTHER_LINES = 9;
 const SHOWN_FLOWS = 8;
 
@@ -71,7 +73,7 @@ type TopHost = OverviewHost & { readonly rates: ThroughputRates };
 interface TopView extends Pick<Overview, 'summary' | 'problems' | 'flows'> {
   /** All hosts except the local one. */
   readonly hosts: readonly TopHost[];
-  /** Drops since the previous update. */
+  /** Counts of the frames dropped since the previous update, by reason. */
   readonly drops: readonly { readonly text: string; readonly count: number }[];
 }
 
@@ -102,14 +104,14 @@ function render({ hosts: [self], problems }: Overview, view: TopView, rows: numb
   const { summary, hosts, drops } = view;
   const names = [self?.address, self?.dnsName].filter((name) => name != null);
   // Only list local problems here. Problems with other hosts appear in their table rows.
-  const own = problems.filter(({ hosts: [first] }) => first === 0).slice(0, 2);
+  const localProblems = problems.filter(({ hosts: [first] }) => first === 0).slice(0, 2);
   const flows = (view.flows ?? []).slice(0, SHOWN_FLOWS);
   const flowLines = view.flows === null ? 0 : flows.length + 2;
   const shown = hosts.slice(0, Math.max(3, rows - OTHER_LINES - flowLines));
   const more = hosts.length - shown.length;
   return [
     `${self?.nickname}${names.length === 0 ? '' : ` (${names.join(', ')})`}: ${summary.text}\n`,
-    ...own.map(({ text }) => `Warning: ${text}\n`),
+    ...localProblems.map(({ text }) => `Warning: ${text}\n`),
     ...(hosts.length === 0 ? [] : table(COLUMNS, shown.map(hostCells))),
     ...(more > 0 ? [`… and ${more} more\n`] : []),
     ...(view.flows === null ? [] : table(FLOW_COLUMNS, flows.map(flowCells))),

@@ -89,17 +89,23 @@ export const trace: Command = {
 };
 
 /**
- * Resolves a name and finds its host. Addresses are located with a probe, which also works for
- * unregistered workloads.
+ * Resolves a name or address and finds the host on which it is located. Addresses are located by
+ * sending a probe, so workloads that the router has no record of are found too.
  */
-async function locate(word: string, { router }: CommandContext): Promise<ResolvedEndpoint> {
-  const found = await router.call(ENDPOINT_LOOKUP, { name: word });
+async function locate(
+  nameOrAddress: string,
+  { router }: CommandContext,
+): Promise<ResolvedEndpoint> {
+  const found = await router.call(ENDPOINT_LOOKUP, { name: nameOrAddress });
   if (found.peer !== null || found.address === null) return found;
   const { peer } = await router.call(PING, { address: found.address });
   return { ...found, peer };
 }
 
-/** Checks whether the local firewall drops the packet. This host may be either endpoint. */
+/**
+ * Checks whether the local firewall drops the traced packet. This host may be the source or the
+ * destination.
+ */
 async function probeFirewall(
   {
     port,

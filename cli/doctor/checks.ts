@@ -22,7 +22,7 @@ import { buildFirewallProbes, firewallFindings } from './firewall-checks.js';
 import type { DoctorSources } from './sources.js';
 
 /** Maximum number of denied connections to show. `weave allow` prints the full list. */
-const SHOWN_REFUSALS = 5;
+const MAX_DENIED_SHOWN = 5;
 
 /**
  * A check that needs a running router.
@@ -56,12 +56,15 @@ function checkLeftovers(sources: DoctorSources): Finding[] {
       ];
 }
 
-async function checkRules(_sources: DoctorSources, { WeaveNet: own }: Report): Promise<Finding[]> {
-  const { Unenforced: gaps = [], Denied: refused = [] } = own?.Rules ?? {};
+async function checkRules(
+  _sources: DoctorSources,
+  { WeaveNet: extras }: Report,
+): Promise<Finding[]> {
+  const { Unenforced: gaps = [], Denied: refused = [] } = extras?.Rules ?? {};
   return [
     ...gaps.map((host) => warningFinding('rules', `not enforced on ${host}`)),
     ...refused
-      .slice(0, SHOWN_REFUSALS)
+      .slice(0, MAX_DENIED_SHOWN)
       .map((one) => okFinding('rules', `denied ${formatDeniedTraffic(one)}`)),
   ];
 }
@@ -73,8 +76,8 @@ async function checkIpam(sources: DoctorSources, report: Report): Promise<readon
 }
 
 /**
- * Runs the checks that only read the router's state and that the overview does not cover.
- * `weave status` includes their results in its verdict.
+ * Checks the access rules and IPAM. These checks only read the router's state, and their results
+ * are not part of the overview. `weave status` includes them in its health summary.
  */
 export async function diagnoseServices(sources: DoctorSources, report: Report): Promise<Finding[]> {
   return [...(await checkRules(sources, report)), ...(await checkIpam(sources, report))];
@@ -103,7 +106,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
     const notReadyReason = await sources.notReadyReason();
     if (notReadyReason === null)
       return [okFinding('router', `${name}(${nickname}) is ready`), ...warnings];
-    // Skip IPAM conflicts here, because the addresses check reports them with a fix.
+    // Skip IPAM conflicts here, because `checkIpam` reports them together with a suggested fix.
     const isConflict = report.WeaveNet?.Ipam?.Summary.startsWith(notReadyReason.trim()) ?? false;
     return isHostIsolated(report) || isConflict
       ? warnings
@@ -151,8 +154,8 @@ const CHECKS: Readonly<Record<string, Check>> = {
 };
 
 /**
- * Has the router send probe packets through the local firewall, and reports the ones that are
- * dropped.
+ * Asks the router to send probe packets through the local firewall, and returns findings for the
+ * dropped packets.
  */
 async function probeFirewall(sources: DoctorSources, report: Report): Promise<readonly Finding[]> {
   const isGateway = sources.disabledForwardingSysctl() === null && sources.hasDefaultRoute();
@@ -185,7 +188,7 @@ async function checkPeer(
   if (code !== null) {
     // `ip route get` needs an IP address rather than a hostname.
     const host = code === 'tcp-ehostunreach' ? address : target.host;
-    return [findingFromFaultCode('fault', about, code, { host, number, standing: 'connected' })];
+    return [findingFromFaultCode('fault', about, code, { host, number, membership: 'connected' })];
   }
   const isConnected = (report?.Router.Connections ?? []).some(
     ({ Address, State }) => targetHost(Address) === address && State === 'established',

@@ -41,7 +41,7 @@ interface TrafficClass {
 export interface FirewallProbe {
   readonly packet: ProbePacket;
   readonly traffic: TrafficClass;
-  /** The rule that allows the replies, if they need a separate one. */
+  /** The traffic class of the replies, or null if they need no firewall rule of their own. */
   readonly replyTraffic: TrafficClass | null;
 }
 
@@ -59,7 +59,10 @@ const MAX_SERVICES = 16;
 const EXTERNAL_ADDRESS = { 4: '203.0.113.113', 6: '2001:db8::113' } as const;
 const CLIENT_PORT = 49_152;
 const HTTPS = 443;
-/** Trust the interface, because `--add-port` would open the port to all of the host's networks. */
+/**
+ * firewalld arguments that put the bridge in the trusted zone. `--add-port` is not used, because it
+ * would open the port to all of the host's networks.
+ */
 const TRUST_OVERLAY = '--zone=trusted --change-interface=weave';
 
 export function buildFirewallProbes(inputs: FirewallProbeInputs): FirewallProbe[] {
@@ -77,39 +80,39 @@ function overlayProbes(
   { attachments, listeningPorts, isGateway }: FirewallProbeInputs,
   family: Family,
 ): FirewallProbe[] {
-  const exposed = ownCidr(attachments, family);
+  const exposed = findHostCidr(attachments, family);
   const workload = attachments
     .filter(({ target }) => target !== EXPOSED_TARGET)
-    .flatMap(({ cidrs }) => cidrs.find(isOf(family)) ?? [])[0];
-  const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(addressOf));
+    .flatMap(({ cidrs }) => cidrs.find(hasFamily(family)) ?? [])[0];
+  const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength));
   const probes: FirewallProbe[] = [];
-  const other = exposed === undefined ? null : unusedIn(exposed, inUse);
+  const other = exposed === undefined ? null : findUnusedAddress(exposed, inUse);
   if (exposed !== undefined && other !== null) {
     for (const toPort of listeningPorts(family).slice(0, MAX_SERVICES)) {
-      probes.push(serviceProbe({ ...client(other), to: addressOf(exposed), toPort }));
+      probes.push(serviceProbe({ ...client(other), to: stripPrefixLength(exposed), toPort }));
     }
     if (isGateway && family === 4) probes.push(forwardingProbe(other));
   }
   if (workload !== undefined) {
-    const from = unusedIn(workload, inUse) ?? EXTERNAL_ADDRESS[family];
-    probes.push(bridgedProbe({ ...client(from), to: addressOf(workload), toPort: HTTPS }));
+    const from = findUnusedAddress(workload, inUse) ?? EXTERNAL_ADDRESS[family];
+    probes.push(bridgedProbe({ ...client(from), to: stripPrefixLength(workload), toPort: HTTPS }));
   }
   return probes;
 }
 
 const client = (from: string) => ({ protocol: 'tcp', from, fromPort: CLIENT_PORT }) as const;
 
-const familyIn = (text: string | null): Family => (text?.includes(':') ? 6 : 4);
-const isOf = (family: Family) => (cidr: string) => familyIn(cidr) === family;
+const detectFamily = (text: string | null): Family => (text?.includes(':') ? 6 : 4);
+const hasFamily = (family: Family) => (cidr: string) => detectFamily(cidr) === family;
 
 /** Returns this host's overlay address in CIDR notation. */
-const ownCidr = (attachments: readonly AttachmentView[], family: Family): string | undefined =>
-  attachments.find(({ target }) => target === EXPOSED_TARGET)?.cidrs.find(isOf(family));
+const findHostCidr = (attachments: readonly AttachmentView[], family: Family): string | undefined =>
+  attachments.find(({ target }) => target === EXPOSED_TARGET)?.cidrs.find(hasFamily(family));
 
-const addressOf = (cidr: string): string => cidr.replace(/\/.*$/, '');
+const stripPrefixLength = (cidr: string): string => cidr.replace(/\/.*$/, '');
 
 /** Returns the highest address in a subnet that no local workload uses. */
-function unusedIn(cidr: string, inUse: readonly string[]): string | null {
+function findUnusedAddress(cidr: string, inUse: readonly string[]): string | null {
   const network = networkOf(parseCidr(cidr));
   const [first, last] = cidrBounds(network);
   for (let address = last - 1n; address > first; address--) {
@@ -120,10 +123,13 @@ function unusedIn(cidr: string, inUse: readonly string[]): string | null {
   return null;
 }
 
-function underlayProbes({ Router: { Connections, Port }, WeaveNet: own }: Report): FirewallProbe[] {
+function underlayProbes({
+  Router: { Connections, Port },
+  WeaveNet: local,
+}: Report): FirewallProbe[] {
   const hostsWhere = (isAffected: typeof isPeerUnresponsive) => {
     const ends = (Connections ?? [])
-      .filter((connection, index) => isAffected(connection, own?.Connections[index]))
+      .filter((connection, index) => isAffected(connection, local?.Connections[index]))
       .flatMap(({ Address }) => parseEndpoint(Address) ?? []);
     return [...new Map(ends.map((end) => [end.ip, end])).values()].slice(0, MAX_HOSTS);
   };
@@ -151,7 +157,8 @@ function underlayProbes({ Router: { Connections, Port }, WeaveNet: own }: Report
 }
 
 /**
- * Builds a probe for the first blocked lane's port. The suggested fix opens the ports of all lanes.
+ * Builds a probe for the UDP port of the first blocked lane (additional data plane thread). The
+ * suggested fix opens the ports of all lanes.
  */
 function blockedLanes(
   { State, Address, Attrs }: ReportConnection,
@@ -173,7 +180,7 @@ function blockedLanes(
  */
 const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallProbe => {
   const { protocol, from, toPort } = packet;
-  const passage = {
+  const trafficClass = {
     about: `to ${from}`,
     what: `incoming ${protocol.toUpperCase()} from ${from} to port ${toPort}`,
     ufw: `allow ${ports.join(':')}/${protocol}`,
@@ -182,13 +189,13 @@ const inboundProbe = (packet: ProbePacket, ports = [packet.toPort]): FirewallPro
     nft: `${protocol} dport ${ports.join('-')}`,
     mayBeIntended: false,
   };
-  return { packet, traffic: passage, replyTraffic: null };
+  return { packet, traffic: trafficClass, replyTraffic: null };
 };
 
 /** Builds a probe for traffic that originates on this host. */
 const outboundProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, to, toPort } = packet;
-  const passage = {
+  const trafficClass = {
     about: `to ${to}`,
     what: `outgoing ${protocol.toUpperCase()} to port ${toPort} of ${to}`,
     ufw: `allow out ${toPort}/${protocol}`,
@@ -197,20 +204,20 @@ const outboundProbe = (packet: ProbePacket): FirewallProbe => {
     nft: `${protocol} dport ${toPort}`,
     mayBeIntended: false,
   };
-  const answer = {
-    ...passage,
+  const replyClass = {
+    ...trafficClass,
     what: `replies from ${protocol.toUpperCase()} port ${toPort} of ${to}`,
     ufw: `allow proto ${protocol} from ${to} port ${toPort}`,
     iptables: `-p ${protocol} --sport ${toPort} -m conntrack --ctstate ESTABLISHED`,
     nft: `${protocol} sport ${toPort} ct state established`,
   };
-  return { packet, traffic: passage, replyTraffic: answer };
+  return { packet, traffic: trafficClass, replyTraffic: replyClass };
 };
 
 /** Builds a probe for connections from the overlay to a service on this host. */
 const serviceProbe = (packet: ProbePacket): FirewallProbe => {
   const { protocol, toPort } = packet;
-  const passage = {
+  const trafficClass = {
     about: 'services',
     what: `connections from the overlay to ${protocol.toUpperCase()} port ${toPort} of this host`,
     ufw: `allow in on weave to any port ${toPort} proto ${protocol}`,
@@ -219,11 +226,11 @@ const serviceProbe = (packet: ProbePacket): FirewallProbe => {
     nft: `iifname "weave" ${protocol} dport ${toPort}`,
     mayBeIntended: true,
   };
-  return { packet, traffic: passage, replyTraffic: null };
+  return { packet, traffic: trafficClass, replyTraffic: null };
 };
 
 const bridgedProbe = (packet: ProbePacket): FirewallProbe => {
-  const passage = {
+  const trafficClass = {
     about: 'workloads',
     what: 'packets between workloads',
     ufw: 'route allow in on weave out on weave',
@@ -232,7 +239,7 @@ const bridgedProbe = (packet: ProbePacket): FirewallProbe => {
     nft: 'iifname "weave" oifname "weave"',
     mayBeIntended: false,
   };
-  return { packet, traffic: passage, replyTraffic: null };
+  return { packet, traffic: trafficClass, replyTraffic: null };
 };
 
 export interface TracedFlow {
@@ -249,19 +256,21 @@ export interface TracedFlow {
  */
 export function buildTraceProbe(
   { source, destination, protocol, port }: TracedFlow,
-  ownName: string,
+  localPeer: string,
   attachments: readonly AttachmentView[],
 ): FirewallProbe | null {
-  const exposed = ownCidr(attachments, familyIn(destination.address ?? source.address)) ?? null;
-  const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(addressOf));
-  const own = exposed && addressOf(exposed);
-  const isHere = (end: ResolvedEndpoint): boolean => end.peer === ownName;
-  const from = source.address ?? (isHere(source) ? own : exposed && unusedIn(exposed, inUse));
-  const to = destination.address ?? (isHere(destination) ? own : null);
+  const exposed =
+    findHostCidr(attachments, detectFamily(destination.address ?? source.address)) ?? null;
+  const inUse = attachments.flatMap(({ cidrs }) => cidrs.map(stripPrefixLength));
+  const local = exposed && stripPrefixLength(exposed);
+  const isHere = (end: ResolvedEndpoint): boolean => end.peer === localPeer;
+  const from =
+    source.address ?? (isHere(source) ? local : exposed && findUnusedAddress(exposed, inUse));
+  const to = destination.address ?? (isHere(destination) ? local : null);
   if (from === null || to === null || !(isHere(source) || isHere(destination))) return null;
   const packet = { protocol, from, fromPort: CLIENT_PORT, to, toPort: port };
-  if (from === own) return outboundProbe(packet);
-  return to === own ? serviceProbe(packet) : bridgedProbe(packet);
+  if (from === local) return outboundProbe(packet);
+  return to === local ? serviceProbe(packet) : bridgedProbe(packet);
 }
 
 const forwardingProbe = (workload: string): FirewallProbe => {
@@ -279,15 +288,18 @@ const forwardingProbe = (workload: string): FirewallProbe => {
       ...common,
       what: 'replies from other networks to workloads',
       ufw: 'route allow out on weave',
-      // Use iptables syntax here, because `iptables` cannot list conntrack matches created by
-      // `nft`.
+      // Provide the rule in iptables syntax too, because `iptables` cannot list conntrack matches
+      // that were created with `nft`.
       iptables: '-o weave -m conntrack --ctstate ESTABLISHED,RELATED',
       nft: 'oifname "weave" ct state established,related',
     },
   };
 };
 
-/** Matches Weave Net's own chains. Their drops are intentional, so they are not reported. */
+/**
+ * Matches the nftables chains that belong to Weave Net. Drops in these chains are intentional and
+ * are not reported.
+ */
 const OWN_CHAINS = new RegExp(`^\\S+ (${NFT_TABLE}|${NPC_NFT_TABLE}|${RULE_TABLE}) `);
 
 const IPTABLES_TABLES: readonly string[] = ['filter', 'mangle', 'raw', 'security'];
@@ -300,16 +312,16 @@ export function firewallFindings(
   host: Firewall,
 ): Finding[] {
   const reported = new Set<string>();
-  return probes.flatMap(({ packet, traffic: passage, replyTraffic: answer }, index) => {
+  return probes.flatMap(({ packet, traffic: trafficClass, replyTraffic: replyClass }, index) => {
     const refusal = verdicts[index]?.refusal ?? null;
     if (refusal === null || OWN_CHAINS.test(refusal.chain ?? '')) return [];
-    const refused = refusal.isReply && answer !== null ? answer : passage;
+    const refused = refusal.isReply && replyClass !== null ? replyClass : trafficClass;
     const [by, fix] = explainDrop(refused, refusal, host);
     // Deduplicate findings, because one command often fixes both IPv4 and IPv6.
     const key = `${refused.what} ${fix}`;
     if (reported.has(key)) return [];
     reported.add(key);
-    const over = familyIn(packet.from ?? packet.to) === 6 ? ' over IPv6' : '';
+    const over = detectFamily(packet.from ?? packet.to) === 6 ? ' over IPv6' : '';
     const intended = refused.mayBeIntended ? ', possibly on purpose' : '';
     return [
       {
@@ -323,8 +335,8 @@ export function firewallFindings(
 }
 
 /**
- * Builds the command that allows the traffic, for each kind of firewall. test/support/remedies.ts
- * checks each command.
+ * Maps each kind of firewall to a function that builds the command to allow the traffic.
+ * test/support/remedies.ts checks each command.
  */
 const ALLOW_COMMANDS = {
   'strict-routes': () => 'sysctl -w net.ipv4.conf.all.rp_filter=2',
@@ -333,7 +345,7 @@ const ALLOW_COMMANDS = {
   ufw: ({ ufw }, { rule }) =>
     `ufw ${rule === null || ufw.startsWith('route') ? '' : 'prepend '}${ufw}`,
   iptables({ iptables }, { chain }) {
-    const [family, table, name] = partsOf(chain);
+    const [family, table, name] = splitChainName(chain);
     const place = table === 'filter' ? name : `${name} -t ${table}`;
     return `${family}tables -I ${place} ${iptables} -j ACCEPT`;
   },
@@ -342,11 +354,11 @@ const ALLOW_COMMANDS = {
 
 export type FirewallKind = keyof typeof ALLOW_COMMANDS;
 
-const partsOf = (chain: string | null): readonly string[] => chain?.split(' ') ?? [];
+const splitChainName = (chain: string | null): readonly string[] => chain?.split(' ') ?? [];
 
 function detectFirewall({ chain }: FirewallDrop, host: Firewall): FirewallKind | null {
   if (chain === null) return host.hasStrictRpFilter() ? 'strict-routes' : null;
-  const [family = '', table = ''] = partsOf(chain);
+  const [family = '', table = ''] = splitChainName(chain);
   if (table === 'firewalld') return 'firewalld';
   if (!/^ip6?$/.test(family) || !IPTABLES_TABLES.includes(table)) return 'nft';
   return table === 'filter' && host.hasUfw(family === 'ip' ? 4 : 6) ? 'ufw' : 'iptables';
@@ -354,7 +366,7 @@ function detectFirewall({ chain }: FirewallDrop, host: Firewall): FirewallKind |
 
 /** Returns a description of what dropped the packet, and the command that allows it. */
 function explainDrop(
-  passage: TrafficClass,
+  trafficClass: TrafficClass,
   refusal: FirewallDrop,
   host: Firewall,
 ): readonly [by: string, fix: string | null] {
@@ -363,8 +375,8 @@ function explainDrop(
   // Rules cannot match the output interface before the routing decision, so remove that match.
   const reachable = (match: string): string =>
     isRouted ? match : match.replace(/ ?(-o weave|oifname "weave") ?/, ' ').trim();
-  const { iptables, nft } = passage;
-  const to = { ...passage, iptables: reachable(iptables), nft: reachable(nft) };
+  const { iptables, nft } = trafficClass;
+  const to = { ...trafficClass, iptables: reachable(iptables), nft: reachable(nft) };
   const by =
     chain !== null
       ? `${rule ?? 'the chain policy'} (${chain})`

@@ -93,8 +93,8 @@ export function collectHostDiagnostics(
 }
 
 /**
- * Returns the end of a text, starting at a line boundary. A partial line could not be redacted
- * reliably.
+ * Returns at most the last `maxChars` characters of a text, starting at a line boundary. Partial
+ * lines are dropped because they cannot be redacted reliably.
  */
 export function lastLines(text: string, maxChars: number): string {
   if (text.length <= maxChars) return text;

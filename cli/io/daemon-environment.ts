@@ -2,8 +2,9 @@
 import type { LaunchRequest } from '../host-actions.js';
 
 /**
- * Returns the router's environment. It carries the password, because only root and the process
- * itself can read a process's environment. The router clears the variable on startup.
+ * Returns the environment for the router process. The network password is passed in the
+ * environment, which only root and the process itself can read. The router clears the variable on
+ * startup.
  */
 export function daemonEnvironment(request: LaunchRequest): NodeJS.ProcessEnv {
   const { WEAVE_PASSWORD: _given, ...env } = process.env;

@@ -36,7 +36,7 @@ function readIfExists(path: string): string | null {
  * disabled.
  * Source: proc_net(5).
  */
-const socketsOf = (...protocols: readonly string[]): string =>
+const readSocketTables = (...protocols: readonly string[]): string =>
   protocols
     .flatMap((name) => [read(`/proc/net/${name}`), readIfExists(`/proc/net/${name}6`) ?? ''])
     .join('\n');
@@ -67,10 +67,13 @@ export const hostInspector: HostInspector = {
   isMeshPortInUse() {
     const hex = BASE_PORT.toString(16).toUpperCase().padStart(4, '0');
     const local = new RegExp(`^ *\\d+: [0-9A-F]+:${hex} [0-9A-F]+:[0-9A-F]{4} (?:0A|07) `, 'm');
-    return local.test(socketsOf('tcp', 'udp'));
+    return local.test(readSocketTables('tcp', 'udp'));
   },
 
-  /** Also checks the bridge's own forwarding sysctl, which some network managers change. */
+  /**
+   * Checks the global forwarding sysctl and the bridge's per-interface sysctl. Some network
+   * managers change the latter.
+   */
   disabledForwardingSysctl: () =>
     ['net.ipv4.ip_forward', `net.ipv4.conf.${BRIDGE}.forwarding`].find(
       (key) => readIfExists(`/proc/sys/${key.replaceAll('.', '/')}`) === '0',
@@ -79,15 +82,16 @@ export const hostInspector: HostInspector = {
   hasDefaultRoute: () => defaultRouteDevice(read('/proc/net/route')) !== null,
 
   /**
-   * The kernel uses the higher of the `all` and per-interface values: 1 is strict and 2 is loose.
+   * The kernel applies the higher of the `all` and per-interface `rp_filter` values. A value of 1
+   * means strict and 2 means loose.
    * Source: ip-sysctl.
    */
   hasStrictRpFilter() {
-    const settingOf = (name: string): number =>
+    const readRpFilter = (name: string): number =>
       Number(readIfExists(`/proc/sys/net/ipv4/conf/${name}/rp_filter`));
-    const outside = defaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
-    const all = settingOf('all');
-    return [BRIDGE, outside].some((name) => Math.max(all, settingOf(name)) === 1);
+    const uplink = defaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
+    const all = readRpFilter('all');
+    return [BRIDGE, uplink].some((name) => Math.max(all, readRpFilter(name)) === 1);
   },
 
   /** Returns the ports of TCP sockets that listen on the wildcard address. */
@@ -95,7 +99,7 @@ export const hostInspector: HostInspector = {
     // A socket bound to `::` also accepts IPv4 connections.
     const any = family === 6 ? '0{32}' : '0+';
     const listening = new RegExp(`^ *\\d+: ${any}:([0-9A-F]{4}) 0+:0000 0A `, 'gm');
-    const ports = [...socketsOf('tcp').matchAll(listening)].map(([, port = '']) =>
+    const ports = [...readSocketTables('tcp').matchAll(listening)].map(([, port = '']) =>
       Number.parseInt(port, 16),
     );
     return [...new Set(ports)].filter((port) => port !== BASE_PORT).sort((a, b) => a - b);
@@ -119,10 +123,10 @@ export function probePeer(peer: string): Promise<FaultCode | null> {
       () => end(socket.connecting ? 'tcp-etimedout' : 'other-program'),
       PEER_TIMEOUT_MS,
     );
-    const end = (answer: FaultCode | null): void => {
+    const end = (result: FaultCode | null): void => {
       clearTimeout(timer);
       socket.destroy();
-      resolve(answer);
+      resolve(result);
     };
     socket.on('data', (chunk) =>
       end(chunk.toString('latin1').startsWith('weave') ? null : 'other-program'),

@@ -11,18 +11,19 @@ import { closeSync, openSync, readFileSync, readlinkSync, readSync, writeSync } 
 /** Matches join tokens and generated passwords. */
 const SECRET = /weave\d?-[\w-]{32,}/g;
 /**
- * Parent programs that never reuse their arguments, so overwriting them is safe. Other parents
- * might run this command again.
+ * Matches parent programs that never reuse their arguments, so the arguments can safely be
+ * overwritten. Any other parent might need its arguments to run this command again.
  */
 const WRAPPERS = /\/(sudo|doas|su|env|timeout|node|busybox|(ba|da|z|k)?sh)$/;
 
 export function hideArguments(): void {
-  // Always check `join`, because the packaged wrapper has already removed the token from `argv`.
+  // Assume that `weave join` always involves a secret. The packaged wrapper removes the token from
+  // `argv`, but parent processes may still have it in theirs.
   const mayHaveSecret = process.argv.some((arg) => arg === 'join' || arg.search(SECRET) >= 0);
   process.title = 'weave';
   if (!mayHaveSecret) return;
   try {
-    for (let pid = process.ppid; pid > 1; pid = hideSecretsOf(pid));
+    for (let pid = process.ppid; pid > 1; pid = hideProcessSecrets(pid));
   } catch {
     // This is best effort. It fails without root, or if the kernel restricts access to
     // /proc/pid/mem.
@@ -32,7 +33,7 @@ export function hideArguments(): void {
 /**
  * Overwrites the secrets in a process's arguments if that is safe, and returns its parent's PID.
  */
-function hideSecretsOf(pid: number): number {
+function hideProcessSecrets(pid: number): number {
   const stat = readFileSync(`/proc/${pid}/stat`, 'latin1');
   // Skip the command name, which may contain any character. The remainder starts at field 3.
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');

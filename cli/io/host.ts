@@ -109,8 +109,8 @@ export function createHostActions(): HostActions {
 }
 
 function checkOptions(request: LaunchRequest): ReturnType<HostActions['checkOptions']> {
-  // Add --save-config if the options will be saved, to avoid warnings that they override the
-  // config file.
+  // Add --save-config if the options will be saved. Otherwise `weaver` would warn that the options
+  // override the config file.
   return runWeaver(
     usesHostConfigFile(request) ? ['--check-config', '--save-config'] : ['--check-config'],
     request,
@@ -144,8 +144,8 @@ function runWeaver(
 }
 
 /**
- * Returns an interface's IPv4 address. Uses `ip` because Node.js omits interfaces without carrier,
- * such as an idle `docker0`.
+ * Returns an interface's IPv4 address, or null if it has none. This runs `ip`, because Node.js does
+ * not list interfaces without carrier, such as an idle `docker0`.
  */
 function addressOn(name: string): string | null {
   const args = ['-4', '-o', 'address', 'show', 'dev', name];
@@ -163,7 +163,10 @@ function isAlive(pid: number): boolean {
   }
 }
 
-/** Checks the process's owner and its title, which router/process/conceal-secrets.ts sets. */
+/**
+ * Reports whether a process is a router owned by the current user. Routers are recognised by the
+ * process title that router/process/conceal-secrets.ts sets.
+ */
 function isRouter(pid: number): boolean {
   try {
     const title = readFileSync(`/proc/${pid}/cmdline`, 'latin1').split('\0')[0];

@@ -57,8 +57,8 @@ function findUnit(): string | null {
 }
 
 /**
- * Reports whether the options are saved to the host's config file. A router in a separate network
- * namespace, or with its own `--config`, receives its options as arguments instead.
+ * Reports whether the launch options will be saved to the host's config file. They are passed as
+ * arguments instead if the router runs in a separate network namespace or if `--config` is given.
  */
 export const usesHostConfigFile = ({ options }: LaunchRequest): boolean =>
   inInitialNamespace() && !options.some((arg) => /^--config(=|$)/.test(arg));
@@ -104,7 +104,7 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
     pid: child.pid ?? -1,
     exited: () => {
       if (!ended) return null;
-      const text = tailOf(log, logStart);
+      const text = readLogTail(log, logStart);
       closeSync(log);
       return { log: text };
     },
@@ -112,7 +112,7 @@ export function launchDaemon(request: LaunchRequest, program: string): LaunchedR
 }
 
 /** Returns the tail of the log, ignoring anything before offset `start`. */
-function tailOf(fd: number, start: number): string {
+function readLogTail(fd: number, start: number): string {
   const { size } = fstatSync(fd);
   const from = Math.max(start, size - LOG_TAIL_BYTES);
   const buffer = Buffer.alloc(size - from);
@@ -130,12 +130,13 @@ export function launch(request: LaunchRequest, program: string): LaunchedRouter 
   const isService = serviceIsInstalled();
   if (!usesHostConfigFile(request)) {
     if (!isService) return launchDaemon(request, program);
-    const text = `the service reads ${DEFAULT_CONFIG_PATH}; put the settings there`;
+    const text = `the systemd service always reads ${DEFAULT_CONFIG_PATH}; put the settings in that file`;
     throw new CommandFailure(EXIT.badInput, `--config: ${text}`);
   }
   if (isService) checkPathsAccessibleToService(request.options);
   if (request.password !== null) checkPasswordLine(request.password);
-  // Snapshot both files, so that a failed launch does not change the settings or the password.
+  // Snapshot the config file and the password file, so that they can be restored if the launch
+  // fails.
   const restore = snapshotFiles([DEFAULT_CONFIG_PATH, DEFAULT_PASSWORD_PATH]);
   const notes: string[] = [];
   try {
@@ -145,7 +146,7 @@ export function launch(request: LaunchRequest, program: string): LaunchedRouter 
     if (!(error instanceof CommandFailure)) throw error;
     // The settings cannot be saved, for example because /etc is read-only. Start the router anyway.
     const given = [...request.options, ...(request.password === null ? [] : ['the password'])];
-    const text = `Warning: not saved for the next start: ${given.join(' ')} (${error.message})`;
+    const text = `Warning: these settings could not be saved for the next start: ${given.join(' ')} (${error.message})`;
     return { ...launchDaemon(request, program), notes: [text] };
   }
   const others = listInheritedSettings(readSettings() ?? '', request.options);

@@ -8,7 +8,7 @@ import { defaultRouteDevice, defaultRouteDevice6 } from './default-route.js';
 /** Interfaces whose addresses are not reachable from other hosts. */
 const LOCAL_INTERFACES = /^(weave|docker|veth|br-|cni|virbr|podman|lxc)/;
 
-/** The contents of the files with these names in /proc/net. */
+/** The contents of /proc/net/route, /proc/net/ipv6_route and /proc/net/if_inet6. */
 export interface NetworkTables {
   readonly route: string;
   readonly ipv6_route: string;
@@ -29,9 +29,9 @@ export function detectUnderlayAddress(): Ip | null {
 }
 
 /**
- * Returns the address at which other hosts are most likely to reach this host. It prefers the
- * interface of the default route over storage or management networks, and IPv4 over IPv6 because
- * some hosts are IPv4-only.
+ * Returns the address at which other hosts are most likely to reach this host. The interface of the
+ * default route is preferred, to avoid storage and management networks. IPv4 is preferred to IPv6,
+ * because some hosts are IPv4-only.
  */
 export function chooseUnderlayAddress(
   interfaces: NodeJS.Dict<NetworkInterfaceInfo[]>,

@@ -21,8 +21,9 @@ export function savePassword(password: string, path: string): void {
 }
 
 /**
- * Rejects a password that contains a line break, because trailing line breaks are stripped when the
- * file is read. Kubernetes Secrets that were created from a file often end with one.
+ * Rejects a password that contains a line break. Such a password cannot be stored in a file,
+ * because trailing line breaks are stripped on reading. Kubernetes Secrets that were created from a
+ * file often end with a line break.
  * @throws {CommandFailure} If the password contains a line break.
  */
 export function checkPasswordLine(password: string): void {

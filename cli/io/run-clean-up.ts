@@ -8,7 +8,10 @@ import { DEFAULT_DB_PREFIX } from '../../api/defaults.js';
 import { listStateFiles, removeStateFiles } from '../../api/io/stored-files.js';
 import { CommandFailure, EXIT } from '../exit.js';
 
-/** The cleanup helper, which knows every resource that a router can create. */
+/**
+ * Path of the cleanup program, which finds and removes every kind of resource that a router
+ * creates.
+ */
 const CLEAN_UP = fileURLToPath(new URL('../../router/clean-up-main.js', import.meta.url));
 
 function run(...options: string[]): { readonly lines: string[]; readonly fault: string | null } {

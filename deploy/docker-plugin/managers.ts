@@ -1,7 +1,7 @@
 /**
- * Connects the router to the IPv4 addresses of the swarm's managers, which are its initial peers.
- * This runs as a separate process, because the Docker engine does not respond until the plugin has
- * started.
+ * Connects the router to its initial peers, which are the Docker Swarm managers with IPv4
+ * addresses. This runs as a separate process, because the Docker engine does not respond until the
+ * plugin has started.
  * Source: Docker Engine API, "Get system information".
  */
 import { request } from 'node:http';
@@ -38,9 +38,12 @@ const [path = ''] = process.argv.slice(2);
 const router = new RouterClient(httpTransport([{ kind: 'unix', path }]));
 for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
   try {
-    const { NodeAddr: own = '', RemoteManagers: managers } = (await fetchEngineInfo()).Swarm ?? {};
+    const { NodeAddr: localAddress = '', RemoteManagers: managers } =
+      (await fetchEngineInfo()).Swarm ?? {};
     const addresses = (managers ?? []).map(({ Addr }) => Addr.replace(/:\d+$/, ''));
-    const others = addresses.filter((address) => /^[\d.]+$/.test(address) && address !== own);
+    const others = addresses.filter(
+      (address) => /^[\d.]+$/.test(address) && address !== localAddress,
+    );
     if (others.length > 0) await router.connect(others, { replace: false });
     break;
   } catch {

@@ -21,7 +21,7 @@ import { buildRpmPackage } from './rpm-package.js';
 const hasTool = (name: string): boolean =>
   spawnSync('sh', ['-c', `command -v ${name}`]).status === 0;
 
-/** The package formats, each with the tool and the function that build it. */
+/** The package formats, each with its required tool and its build function. */
 const PACKAGES = [
   ['deb', 'dpkg-deb', buildDebianPackage],
   ['rpm', 'rpmbuild', buildRpmPackage],

@@ -21,17 +21,17 @@ export function buildBunPrograms(
   cache: string,
   architectures: readonly Architecture[],
 ): string[] {
-  const bunOf = (architecture: Architecture): string =>
+  const fetchBun = (architecture: Architecture): string =>
     join(fetchPackage(BUN_PACKAGES[architecture], cache), 'bin/bun');
-  const bun = bunOf(arch() === 'arm64' ? 'arm64' : 'x64');
+  const bun = fetchBun(arch() === 'arm64' ? 'arm64' : 'x64');
   const built: string[] = [];
   for (const { name, entry } of BUN_PROGRAMS) {
     for (const architecture of architectures) {
       const file = join(out, `${name}-linux-${architecture}`);
-      // Disable autoloading, so that files in the working directory cannot change the program's
-      // behaviour.
+      // Disable autoloading of .env and bunfig.toml, so that files in the working directory cannot
+      // change the program's behaviour.
       const noAutoload = ['--no-compile-autoload-dotenv', '--no-compile-autoload-bunfig'];
-      const runtime = ['--compile-executable-path', bunOf(architecture)];
+      const runtime = ['--compile-executable-path', fetchBun(architecture)];
       const target = ['--compile', `--target=${TARGETS[architecture]}`, ...runtime, ...noAutoload];
       // Split dynamic imports into separate chunks, which are loaded only when needed.
       const chunks = ['--splitting', '--minify'];

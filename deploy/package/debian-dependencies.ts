@@ -1,6 +1,7 @@
 /**
- * Translates needed shared libraries into Debian dependencies. dpkg-shlibdeps does the same, but
- * only with the target's libraries installed, which rules out building for another architecture.
+ * Maps the shared libraries that the binaries require to Debian package dependencies.
+ * dpkg-shlibdeps is not used, because it needs the target's libraries to be installed and so cannot
+ * be used in cross builds.
  * Source: the "ABI Policy and Guidelines" of libstdc++, and Debian's symbols files.
  */
 import type { NeededLibraries } from './native-code.js';

@@ -41,7 +41,7 @@ The package bundles Node.js and several libraries. Their copyright notices
 and licences are in /${DOCUMENTATION}/licenses.txt.
 `;
 
-function changelogOf(version: string): string {
+function renderChangelog(version: string): string {
   const epoch = process.env['SOURCE_DATE_EPOCH'];
   const date = epoch === undefined ? new Date() : new Date(Number(epoch) * 1000);
   return `${PACKAGE_NAME} (${version}) stable; urgency=medium
@@ -76,12 +76,12 @@ export function buildDebianPackage(
   { architecture, compressed }: PackageTarget,
 ): string {
   const tree = join(out, `debian-${architecture}`);
-  // A tilde sorts before any other character, so a prerelease is older than the final release.
+  // Replace the hyphen with a tilde, so that dpkg sorts a prerelease before the final release.
   const version = fillSystemTree(root, programs, tree, LAYOUT).version.replace('-', '~');
   const overrides = readFileSync(join(root, 'deploy/package/lintian-overrides'));
   writeInto(tree, `usr/share/lintian/overrides/${PACKAGE_NAME}`, overrides);
   writeInto(tree, `${DOCUMENTATION}/copyright`, COPYRIGHT);
-  writeInto(tree, `${DOCUMENTATION}/changelog.gz`, compress(changelogOf(version)));
+  writeInto(tree, `${DOCUMENTATION}/changelog.gz`, compress(renderChangelog(version)));
   const { kibibytes, md5sums } = measure(tree);
   const control = {
     Package: PACKAGE_NAME,

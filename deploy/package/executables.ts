@@ -11,7 +11,8 @@ export const BUN_PROGRAMS: readonly { readonly name: string; readonly entry: str
 ];
 
 /**
- * The Node version bundled in the packages. package.json lists the older versions that also work.
+ * The Node version that is bundled in the packages. The `engines` field of package.json lists all
+ * supported versions.
  */
 export const NODE_VERSION = '24.24.0';
 
@@ -25,7 +26,10 @@ export const NODE_PROGRAMS: readonly { readonly name: string; readonly entry: st
 
 const BUN_VERSION = '1.4.5';
 
-/** npm packages that contain Bun. Only the executable in them is used. */
+/**
+ * The npm packages that contain Bun, by architecture. Only the `bun` executable is taken from each
+ * package.
+ */
 export const BUN_PACKAGES: Readonly<Record<Architecture, string>> = {
   // The baseline build also runs on CPUs without AVX2.
   x64: `@oven/bun-linux-x64-baseline@${BUN_VERSION}`,

@@ -1,10 +1,14 @@
 /**
- * `install.sh`, which adds the package repository to a host and installs the package from it.
+ * Generates `install.sh`, which adds the package repository to a host and installs the Weave Net
+ * package.
  * Source: apt-get(8), apt.conf(5), sources.list(5), dnf.conf(5).
  */
 import { PACKAGE_NAME } from './system-files.js';
 
-/** How long to wait for a lock that another process holds, such as unattended-upgrades. */
+/**
+ * How long to wait while another process, such as unattended-upgrades, holds the package manager's
+ * lock.
+ */
 const LOCK_TIMEOUT_MINUTES = 20;
 const LOCK_POLL_SECONDS = 2;
 

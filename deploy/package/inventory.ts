@@ -89,8 +89,8 @@ function aegisComponent(root: string, architecture: Architecture): Part[] {
 
 /**
  * Builds the SBOM.
- * @param isCrossBuild Whether the target is another architecture, in which case koffi's local
- *   hashes are omitted.
+ * @param isCrossBuild Whether the package is for a different architecture than this machine's. If
+ *   so, the hashes of the locally installed koffi binary are omitted.
  */
 function buildSbom(root: string, parts: readonly Part[], isCrossBuild: boolean): Sbom {
   const args = ['sbom', '--sbom-format', 'cyclonedx', '--sbom-type', 'application'];
@@ -144,8 +144,8 @@ function buildSbom(root: string, parts: readonly Part[], isCrossBuild: boolean):
 }
 
 /**
- * Returns a package's licence text. Throws if the package declares no licence, because it then must
- * not be shipped.
+ * Returns a package's licence text. Throws if the package declares no licence, because such a
+ * package must not be shipped.
  */
 function readLicence({ name, license, folder }: Part): string {
   const file = readdirSync(folder).find((entry) => LICENCE_FILE.test(entry));

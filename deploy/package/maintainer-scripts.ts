@@ -1,8 +1,8 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
 
 /**
- * Returns shell code that sets `original` to the paths of any leftover Weave Net 2 command or unit
- * file. Those files take precedence over the packaged ones.
+ * Returns shell code that looks for a leftover Weave Net 2 command or unit file, and stores their
+ * paths in the shell variable `original`. Such files would take precedence over the packaged files.
  * @param root A file system prefix, for tests.
  */
 export function findLegacyFilesScript(root = ''): string {
@@ -12,11 +12,16 @@ export function findLegacyFilesScript(root = ''): string {
 }
 
 /**
- * The post-install script. On a new host it creates an empty password file, which the first launch
- * fills in or `weave join` replaces, so that the network is encrypted by default. On an upgrade it
- * reloads the router without disturbing workloads, and creates no password file, because the host
- * may belong to an unencrypted network. dpkg passes `configure OLD_VERSION`, and rpm passes the
- * number of installed versions.
+ * The post-install script.
+ *
+ * On a new installation, it creates an empty password file so that the network is encrypted by
+ * default. The first `weave launch` or `weave join` stores the network password in that file.
+ *
+ * On an upgrade, it reloads the router without disturbing workloads. It does not create a password
+ * file, because the host may belong to an unencrypted network.
+ *
+ * dpkg passes the arguments `configure OLD_VERSION`, and rpm passes the number of installed
+ * versions.
  */
 export const AFTER_INSTALLATION = `case "$1:$2" in configure:?* | [2-9]*) is_update=1 ;; *) is_update= ;; esac
 if [ ! "$is_update" ] && [ ! -e /etc/weave/weave.yaml ] && [ ! -e ${DEFAULT_PASSWORD_PATH} ]; then
@@ -25,7 +30,7 @@ if [ ! "$is_update" ] && [ ! -e /etc/weave/weave.yaml ] && [ ! -e ${DEFAULT_PASS
   echo "To start a new network, run 'weave launch'. It prints the command for joining other hosts."
 fi
 ${findLegacyFilesScript()}if [ -n "$original" ]; then
-  echo "These Weave Net 2 files override this version's; move them away first:" $original
+  echo "These Weave Net 2 files override the packaged files; move or remove them first:" $original
 fi
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
@@ -38,8 +43,9 @@ fi
 `;
 
 /**
- * Shell code that leaves the network when the package is removed, releasing addresses and deleting
- * devices. It does not disable weave.service if that unit belongs to Weave Net 2.
+ * Shell code that makes the host leave the network when the package is removed. It releases the
+ * host's addresses and deletes its network devices. It also disables weave.service, unless that
+ * unit belongs to Weave Net 2.
  */
 export const LEAVE_NETWORK = `  /usr/bin/weave reset >/dev/null 2>&1 \\
     || /usr/bin/weave reset --force >/dev/null 2>&1 || true

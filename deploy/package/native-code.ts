@@ -16,16 +16,17 @@ const TARGETS: Readonly<Record<Architecture, { machine: number; triplet: string 
 };
 
 /**
- * sodium-native needs a newer glibc than Node does. The router falls back to WebAssembly where it
- * does not load, so it must not keep the package from being installed on such systems.
+ * Matches the sodium-native addon, which is excluded from the package's dependencies. The addon
+ * needs a newer glibc than Node does, and the router falls back to WebAssembly if the addon fails
+ * to load.
  */
 const OPTIONAL_ADDON = /\/sodium-native\.node$/;
 
-/** The symbol versions, such as `GLIBC_2.28`, that are needed from each soname. */
+/** The required symbol versions, such as `GLIBC_2.28`, keyed by the library's soname. */
 export type NeededLibraries = ReadonlyMap<string, ReadonlySet<string>>;
 
-function elfFiles(folder: string): { path: string; machine: number }[] {
-  return readdirSync(folder, { recursive: true, withFileTypes: true }).flatMap((entry) => {
+function elfFiles(directory: string): { path: string; machine: number }[] {
+  return readdirSync(directory, { recursive: true, withFileTypes: true }).flatMap((entry) => {
     if (!entry.isFile()) return [];
     const path = join(entry.parentPath, entry.name);
     const header = Buffer.alloc(E_MACHINE_OFFSET + 2);
@@ -38,13 +39,13 @@ function elfFiles(folder: string): { path: string; machine: number }[] {
 }
 
 /**
- * Removes debug information from all ELF files in a directory. Their dynamic symbols remain, so
- * the router can still call the OpenSSL inside Node.
- * @throws Error if a file is for another architecture, or if `strip` is missing or fails.
+ * Removes debug information from all ELF files in a directory. Dynamic symbols are kept, so that
+ * the router can still call the OpenSSL functions in the Node binary.
+ * @throws {Error} If a file is built for another architecture, or if `strip` is missing or fails.
  */
-export function stripNativeCode(folder: string, architecture: Architecture): void {
+export function stripNativeCode(directory: string, architecture: Architecture): void {
   const { machine, triplet } = TARGETS[architecture];
-  const files = elfFiles(folder);
+  const files = elfFiles(directory);
   const foreign = files.find((file) => file.machine !== machine);
   if (foreign !== undefined) {
     throw new Error(
@@ -59,10 +60,13 @@ export function stripNativeCode(folder: string, architecture: Architecture): voi
   execFileSync(strip, ['--strip-unneeded', ...sections, ...files.map(({ path }) => path)]);
 }
 
-/** Lists the shared libraries that the ELF files in a directory need, for any architecture. */
-export function neededLibraries(folder: string): NeededLibraries {
+/**
+ * Lists the shared libraries that the ELF files in a directory require. The files may be built for
+ * any architecture.
+ */
+export function neededLibraries(directory: string): NeededLibraries {
   const needed = new Map<string, Set<string>>();
-  for (const { path } of elfFiles(folder)) {
+  for (const { path } of elfFiles(directory)) {
     if (OPTIONAL_ADDON.test(path)) continue;
     const text = execFileSync('readelf', ['--wide', '--dynamic', '--version-info', path], {
       encoding: 'utf8',

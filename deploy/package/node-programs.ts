@@ -23,15 +23,18 @@ import { writeInventory } from './inventory.js';
 import { stripNativeCode } from './native-code.js';
 import { fetchPackage } from './npm-package.js';
 
-/** The files in `dist/` that only developers need. */
+/** Matches the files in `dist/` that are only used in development and are not packaged. */
 const FOR_DEVELOPERS = /^(test|bench|deploy)\b|\.map$|^\./;
-/** The files of an npm package that Node never loads, by their path within the package. */
+/**
+ * Patterns for files in an npm package that Node never loads. They match the path within the
+ * package.
+ */
 const NOT_NEEDED = [
   /^(tests?|docs?|examples?|bench(marks?)?|vendor)(\/|$)/,
   /(^|\/)\./,
   /\.(c|cc|cpp|h|hh|inc|S|asm|[cm]?ts|map|html|sh)$/,
   /(^|\/)(README|CHANGELOG)\.md$/i,
-  // These are builds for the Bare runtime and for musl.
+  // Skip native builds for the Bare runtime and for musl libc.
   /\.bare$|^musl_/,
 ];
 /** esbuild is needed only when running from a source checkout, and is not packaged. */
@@ -55,12 +58,12 @@ function neededPackages(root: string): string[] {
   const { packages } = readJson<LockFile>(root, 'package-lock.json');
   // Nested packages are copied along with their parents.
   const isOutermost = /^node_modules\/(@[^/]+\/)?[^/]+$/;
-  return Object.entries(packages).flatMap(([folder, { dev }]) =>
-    isOutermost.test(folder) &&
+  return Object.entries(packages).flatMap(([directory, { dev }]) =>
+    isOutermost.test(directory) &&
     dev !== true &&
-    !folder.includes(BUILD_TOOL) &&
-    existsSync(join(root, folder))
-      ? [folder]
+    !directory.includes(BUILD_TOOL) &&
+    existsSync(join(root, directory))
+      ? [directory]
       : [],
   );
 }
@@ -77,8 +80,9 @@ function copyPackage(from: string, to: string, architecture: Architecture): void
 }
 
 /**
- * Makes the bundled Node the only executable in `lib`. A script with a `#!` line would look for a
- * Node on the host, which need not exist.
+ * Clears the executable bit and removes the `#!` line from all scripts in `lib`, leaving the
+ * bundled Node as the only executable. A `#!` line would depend on Node being installed on the
+ * host.
  */
 function disableScripts(lib: string): void {
   for (const entry of readdirSync(lib, { recursive: true, withFileTypes: true })) {
@@ -103,9 +107,9 @@ export function buildNodePrograms(
   architecture: Architecture,
   cache: string,
 ): void {
-  const folder = join(out, `weave-linux-${architecture}`);
-  rmSync(folder, { recursive: true, force: true });
-  const lib = join(folder, 'lib');
+  const directory = join(out, `weave-linux-${architecture}`);
+  rmSync(directory, { recursive: true, force: true });
+  const lib = join(directory, 'lib');
   mkdirSync(lib, { recursive: true });
   const node = fetchPackage(`node-linux-${architecture}@${NODE_VERSION}`, cache);
   copyFileSync(join(node, 'bin/node'), join(lib, 'node'));
@@ -128,8 +132,8 @@ export function buildNodePrograms(
   }
   disableScripts(lib);
   stripNativeCode(lib, architecture);
-  writeInventory(root, folder, architecture, node);
+  writeInventory(root, directory, architecture, node);
   for (const { name, entry } of NODE_PROGRAMS) {
-    writeFileSync(join(folder, name), launcherScript(entry), { mode: 0o755 });
+    writeFileSync(join(directory, name), launcherScript(entry), { mode: 0o755 });
   }
 }

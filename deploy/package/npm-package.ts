@@ -9,22 +9,22 @@ import { join } from 'node:path';
  * @param cache The download cache directory.
  */
 export function fetchPackage(name: string, cache: string): string {
-  const folder = join(cache, name.replaceAll('/', '+'));
-  const content = join(folder, 'package');
+  const directory = join(cache, name.replaceAll('/', '+'));
+  const content = join(directory, 'package');
   if (existsSync(content)) return content;
   mkdirSync(cache, { recursive: true });
-  const fresh = mkdtempSync(join(cache, 'fetch-'));
+  const tempDir = mkdtempSync(join(cache, 'fetch-'));
   try {
-    const pack = ['pack', name, '--loglevel=error', '--pack-destination', fresh];
+    const pack = ['pack', name, '--loglevel=error', '--pack-destination', tempDir];
     const file = execFileSync('npm', pack, { encoding: 'utf8' }).trim();
-    execFileSync('tar', ['-xzf', join(fresh, file), '-C', fresh]);
-    rmSync(join(fresh, file));
-    renameSync(fresh, folder);
+    execFileSync('tar', ['-xzf', join(tempDir, file), '-C', tempDir]);
+    rmSync(join(tempDir, file));
+    renameSync(tempDir, directory);
   } catch (error) {
     // A concurrent build may have fetched the same package and may already be using it.
     if (!existsSync(content)) throw error;
   } finally {
-    rmSync(fresh, { recursive: true, force: true });
+    rmSync(tempDir, { recursive: true, force: true });
   }
   return content;
 }

@@ -1,6 +1,6 @@
 /**
- * Creates the remaining release artefacts: the Helm chart archive, release notes, checksums and
- * signature.
+ * Creates the release artefacts other than packages: the Helm chart archive, release notes,
+ * checksums and signature.
  */
 import { execFileSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
@@ -24,8 +24,8 @@ The public key is also in the repository, in \`deploy/${PUBLIC_KEY}\`.
 `;
 
 /**
- * Extracts the release notes from the changelog. A prerelease uses the section of its final
- * version. Throws if the section is missing.
+ * Extracts a version's release notes from the changelog. For a prerelease such as 3.0.0-rc.1, the
+ * section for 3.0.0 is used. Throws if the section is missing.
  */
 export function extractReleaseNotes(changelog: string, version: string): string {
   const [final = ''] = version.split('-');

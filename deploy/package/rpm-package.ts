@@ -39,16 +39,20 @@ function filesSection(tree: string): string[] {
     .filter((entry) => !entry.isDirectory())
     .map(({ parentPath, name }) => `${parentPath.slice(tree.length)}/${name}`)
     .filter((path) => !path.startsWith(`/usr/lib/${PACKAGE_NAME}/`));
-  const own = [`/usr/share/${PACKAGE_NAME}`, `/${DOCUMENTATION}`, `/${DOCUMENTATION}/docs`];
+  const ownedDirectories = [
+    `/usr/share/${PACKAGE_NAME}`,
+    `/${DOCUMENTATION}`,
+    `/${DOCUMENTATION}/docs`,
+  ];
   return [
-    ...own.map((path) => `%dir "${path}"`),
+    ...ownedDirectories.map((path) => `%dir "${path}"`),
     ...[`/usr/lib/${PACKAGE_NAME}`, ...files].map((path) => `"${path}"`),
   ];
 }
 
 /**
- * Lists the needed libraries in RPM's notation. rpmbuild's own generator is not used, because it
- * would also require the libraries of optional addons.
+ * Lists the required shared libraries in RPM's notation. rpmbuild's automatic dependency generator
+ * is not used, because it would also list the libraries of optional addons.
  */
 function libraryRequirements(tree: string): string[] {
   return [...neededLibraries(tree)]
@@ -93,11 +97,11 @@ export function buildRpmPackage(
 ): string {
   const work = join(out, `rpm-${architecture}`);
   const tree = join(work, 'tree');
-  const facts = fillSystemTree(root, programs, tree, LAYOUT);
+  const metadata = fillSystemTree(root, programs, tree, LAYOUT);
   writeInto(tree, `${DOCUMENTATION}/copyright`, readFileSync(join(root, 'LICENSE')));
   normalizeModes(tree);
   const spec = join(work, `${PACKAGE_NAME}.spec`);
-  writeFileSync(spec, renderSpec(facts, tree));
+  writeFileSync(spec, renderSpec(metadata, tree));
   const settings = {
     _topdir: join(work, 'build'),
     _rpmdir: join(work, 'made'),

@@ -64,7 +64,7 @@ managed=0
 /** Compresses text with gzip at the highest level, as Debian Policy 12.1 requires. */
 export const compress = (text: string): Buffer => gzipSync(text, { level: 9 });
 
-/** Writes a file below `tree`, and creates its directory. */
+/** Writes a file at `path` within the directory `tree`, creating parent directories as needed. */
 export function writeInto(
   tree: string,
   path: string,
@@ -84,8 +84,8 @@ export function normalizeModes(tree: string): void {
 }
 
 /**
- * Replaces `tree` with the files that the packages share.
- * @param programs the directory with the executables.
+ * Recreates the directory `tree` with the files that are common to the Debian and RPM packages.
+ * @param programs The directory that contains the executables.
  */
 export function fillSystemTree(
   root: string,
@@ -93,8 +93,8 @@ export function fillSystemTree(
   tree: string,
   layout: DistributionLayout,
 ): PackageMetadata {
-  const facts = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as PackageMetadata;
-  const { version } = facts;
+  const metadata = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as PackageMetadata;
+  const { version } = metadata;
   rmSync(tree, { recursive: true, force: true });
   const write = (path: string, content: string | Uint8Array): void =>
     writeInto(tree, path, content);
@@ -134,5 +134,5 @@ export function fillSystemTree(
   for (const file of INVENTORY_FILES) {
     renameSync(join(tree, HOME, file), join(tree, DOCUMENTATION, file));
   }
-  return facts;
+  return metadata;
 }

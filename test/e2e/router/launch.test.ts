@@ -35,7 +35,10 @@ e2e(
     const { code, stdout, stderr } = await run(argv, { timeoutMs: 120_000 });
     assert.equal(code, 0, stderr);
     assert.match(stdout, /^port: 7000\n(.*\n)*mtu: 1300 # set by weave launch$/m);
-    assert.match(stderr, /^Warning: not saved for the next start: .*--mtu=1200.*EROFS/m);
+    assert.match(
+      stderr,
+      /^Warning: these settings could not be saved for the next start: .*--mtu=1200.*EROFS/m,
+    );
     assert.match(
       stdout,
       / weave: .* mtu 1200 [\s\S]*Encryption: enabled/,

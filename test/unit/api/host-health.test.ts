@@ -147,7 +147,7 @@ test('ignores a peer address that points to the local host', () => {
     hosts.map(({ state }) => state),
     ['self'],
   );
-  assert.equal(evaluateNeighbour(own).fault, 'the peer address points back to this host');
+  assert.equal(evaluateNeighbour(own).fault, 'the peer address belongs to this host');
 });
 
 test('shows the nickname of an offline member that this router has never connected to', () => {
@@ -228,7 +228,10 @@ test('suggests weave forget for a configured peer that has never responded', () 
   const [, unknown] = assessHostHealth(reportOf([{ ...peer, isUnknown: true }]));
   assert.match(`${unknown?.fix}`, /weave launch.* 'weave forget 192\.0\.2\.7' here$/);
   const [, known] = assessHostHealth(reportOf([peer]));
-  assert.match(`${known?.fix}`, /weave launch.* 'weave join-token' prints here$/);
+  assert.match(
+    `${known?.fix}`,
+    /weave launch.* 'weave join-token' here and the printed command there$/,
+  );
 });
 
 test('on a password mismatch, advises the new host to join the existing network', () => {

@@ -83,7 +83,7 @@ test('weave remove requires confirmation to keep hosts that may have joined with
   );
   assert.match(
     unsure.stderr,
-    /nothing was changed: add --keep-new to keep these hosts, or list them/,
+    /nothing was changed: add --keep-new to keep these hosts, or name them as arguments/,
   );
   assert.deepEqual(asked, []);
   const { stdout } = await weave(['remove', '--yes', '--keep-new', 'host2']);

@@ -86,7 +86,7 @@ test('an unreachable npm registry produces a clear error message', async (t) => 
   };
   const argv = [process.execPath, '--input-type=module', '--eval', program];
   const { stdout } = await run(argv, { env, timeoutMs: 300_000 });
-  assert.match(stdout, /the npm registry does not answer/);
+  assert.match(stdout, /the npm registry is not responding/);
 });
 
 test('build tools are installed even with NODE_ENV=production', async (t) => {
