@@ -1,8 +1,8 @@
 /** Collects DNS server metrics: queries by type and response code, latencies and drops. */
 
 /**
- * Query types that have their own counter. The rest share one, to keep clients from creating 65,536
- * series.
+ * Query types that have their own counter. All other types share one counter, so that clients
+ * cannot create 65,536 metric series.
  */
 const COUNTED_TYPES: ReadonlySet<string> = new Set([
   ...['A', 'AAAA', 'PTR', 'SRV', 'CNAME', 'SOA', 'NS', 'TXT', 'MX', 'DS', 'ANY'],
@@ -36,7 +36,10 @@ export interface QueryCount {
 }
 
 export class DnsCounters {
-  /** BOUNDED by the number of COUNTED_TYPES times the 24 possible response codes. */
+  /**
+   * Query counts by type and response code. BOUNDED by the size of COUNTED_TYPES times the 24
+   * response codes.
+   */
   readonly #queries = new Map<string, QueryCount>();
   readonly #drops: Record<DropReason, number> = {
     short: 0,

@@ -25,7 +25,7 @@ const QR = 0x8000;
 const AA = 0x0400;
 const TC = 0x0200;
 const RA = 0x0080;
-/** Opcode, RD and CD are copied from the query. */
+/** Mask of the header fields that are copied from the query to the response: opcode, RD and CD. */
 const COPIED_FLAGS = 0x7910;
 /** Compression pointer to the question's name, which directly follows the header. */
 const POINTER = Buffer.from([0xc0, HEADER_BYTES]);
@@ -74,7 +74,8 @@ export function classifyDnsQuery(
     return { kind: 'answer', query, content: errorResponseContent(rcode), isError: true };
   };
   if (parsed.kind === 'error') return error(parsed.rcode);
-  // Our own loop probe came back, so the resolver that we sent it to forwards queries to us.
+  // This server's loop probe has come back, which means that the upstream resolver forwards queries
+  // to this server.
   if (isProbe(query.name)) return error('REFUSED');
   const content = zone.resolve(query.name, query.type);
   if (content.kind === 'forward') return { kind: 'forward', query };

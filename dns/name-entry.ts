@@ -1,6 +1,6 @@
 /**
- * One entry of the name table: a name, its record, the peer that registered it, and a version.
- * Entries are immutable; a newer version replaces the object.
+ * Defines an entry of the name table: a DNS name, its record data, the peer that registered it, and
+ * a version. Entries are immutable, so a newer version replaces the whole object.
  * Source: docs/reference/weavedns.md 2, 4.3.
  */
 import { parseIpv4 } from '../core/ipv4.js';
@@ -8,8 +8,8 @@ import type { PeerName } from '../core/peer-name.js';
 import type { RecordData } from './record-data.js';
 
 /**
- * Maximum entry version. Only a malicious peer can reach it. It leaves headroom below 2^53, where
- * increments lose precision.
+ * Maximum entry version, which only a malicious peer can reach. The limit is well below 2^53, where
+ * JavaScript numbers lose precision.
  */
 export const MAX_VERSION = 2 ** 52;
 /** Maximum length of a valid DNS name, including the trailing dot. */
@@ -31,7 +31,7 @@ export interface NameEntry extends RecordData {
   readonly containerId: string;
   /** Version number, starting at 0 and incremented on every change. */
   readonly version: number;
-  /** 0 while the entry is live, else the Unix time of its removal in seconds. */
+  /** The Unix time in seconds at which the entry was removed, or 0 while the entry is live. */
   readonly tombstone: number;
 }
 

@@ -25,7 +25,8 @@ import type { NameRegistry } from './names.js';
 import { parseRecord, type RecordData } from './record-data.js';
 
 /**
- * Maximum number of names per record. Every change re-signs one record and sends it to all hosts.
+ * Maximum number of DNS names per signed record. Records are kept small because every change
+ * re-signs a whole record and sends it to all hosts.
  */
 export const MAX_NAMES_PER_RECORD = 16;
 const HEX_ID = 0xffff;
@@ -41,9 +42,9 @@ export class NameRecordSync {
   constructor(names: NameRegistry, records: RecordPubSub) {
     this.#store = records;
     records.subscribe(HOST_RECORD_TYPE.names, {
-      decode: (content, { origin: author }) => decodeNames(content, author),
-      onRecords: (host, pages) => {
-        if (names.isKnownPeer(host)) names.replace(host, pages.flat());
+      decode: (content, { origin }) => decodeNames(content, origin),
+      onRecords: (host, entryLists) => {
+        if (names.isKnownPeer(host)) names.replace(host, entryLists.flat());
         else names.table.dropPeer(host);
       },
     });
@@ -55,16 +56,17 @@ export class NameRecordSync {
     const touched = new Set<number>();
     for (const entry of changed) {
       const identity = nameEntryKey(entry);
-      const place = this.#recordIndexes.get(identity);
-      const known = place === undefined ? undefined : this.#records[place]?.get(identity);
+      const recordIndex = this.#recordIndexes.get(identity);
+      const known =
+        recordIndex === undefined ? undefined : this.#records[recordIndex]?.get(identity);
       if (isLive(entry) ? known?.version === entry.version : known === undefined) continue;
-      const number = place ?? this.#findFreeRecord();
-      const page = this.#records[number] as Map<string, NameEntry>;
+      const number = recordIndex ?? this.#findFreeRecord();
+      const recordEntries = this.#records[number] as Map<string, NameEntry>;
       if (isLive(entry)) {
-        page.set(identity, entry);
+        recordEntries.set(identity, entry);
         this.#recordIndexes.set(identity, number);
       } else {
-        page.delete(identity);
+        recordEntries.delete(identity);
         this.#recordIndexes.delete(identity);
       }
       touched.add(number);
@@ -129,8 +131,8 @@ export function decodeNames(content: Uint8Array, origin: PeerName): NameEntry[] 
 }
 
 /**
- * Parses record data from a peer. Returns null if it is not understood, as can happen with a newer
- * peer.
+ * Parses DNS record data from a peer. Returns null if the type or data is not recognised, for
+ * example because the peer runs a later version.
  */
 function parseForeign(type: string, data: string): RecordData | null {
   try {

@@ -1,7 +1,7 @@
 /**
- * The name table: entries of all peers, with indexes of the live ones. Merging is commutative,
- * associative and idempotent (name-entry.ts, `supersedes`), so peers that have received the same
- * entries have equal tables, whatever the order.
+ * Stores the DNS entries of all peers, and indexes the live entries. Merging is commutative,
+ * associative and idempotent (see `supersedes` in name-entry.ts), so peers that have received the
+ * same entries in any order have equal tables.
  * Source: docs/reference/weavedns.md 2, 4.3, 5.
  */
 
@@ -15,11 +15,11 @@ import { reverseName } from './record-data.js';
  * few names each.
  */
 export const MAX_ENTRIES_PER_PEER = 10_000;
-/** Maximum total entries from remote peers, which take about 100 MB. */
+/** Maximum total number of entries from remote peers. A full table uses about 100 MB of memory. */
 export const MAX_ENTRIES = 200_000;
 /**
- * Maximum number of parent domains to index. Beyond this, only names of up to ALWAYS_ALLOWED_LABELS
- * labels may add new ones.
+ * Maximum number of parent domains to index. Once the limit is reached, a name with a new parent
+ * domain is only accepted if it has at most ALWAYS_ALLOWED_LABELS labels.
  */
 const MAX_DOMAINS = 200_000;
 const ALWAYS_ALLOWED_LABELS = 4;
@@ -27,8 +27,8 @@ const ALWAYS_ALLOWED_LABELS = 4;
 export const TOMBSTONE_LIFETIME_S = 1800;
 
 /**
- * Number of tombstones evicted at a time when a peer is at its limit. Evicting them one by one
- * would be slow.
+ * Number of tombstones to evict in one batch when a peer reaches its entry limit. Evicting them
+ * individually would be slow.
  */
 const TOMBSTONES_PER_EVICTION = 1000;
 
@@ -162,8 +162,8 @@ export class NameTable {
   }
 
   /**
-   * Drops tombstones that are too old for any peer to still have the live entry. Also drops
-   * tombstones dated far in the future, which were created while the clock was wrong.
+   * Drops tombstones that are so old that no peer can still have the live entry. Also drops
+   * tombstones that are dated far in the future because a clock was wrong.
    */
   expire(nowS: number): void {
     for (const entries of this.#byOrigin.values()) {

@@ -33,8 +33,8 @@ export const PENDING_ENTRY_LIFETIME_MS = 30_000;
 export const MAX_PENDING_ENTRIES = 10_000;
 
 /**
- * How long a clock skew warning stays active. Neighbours resend missing entries at least this
- * often, which renews it.
+ * How long a clock skew warning stays active. The warning is renewed whenever neighbours resend the
+ * rejected entries, which they do within this period.
  */
 const SKEW_KNOWN_MS = 150_000;
 
@@ -77,8 +77,8 @@ export class NameRegistry {
   /** Called with changed local entries, which must be broadcast. */
   onBroadcast: (entries: readonly NameEntry[]) => void = () => {};
   /**
-   * Called with pending entries whose origin has joined the topology. They must be gossiped to
-   * neighbours.
+   * Called with pending entries once their origin has joined the topology. The callback must gossip
+   * the entries to neighbours.
    */
   onPendingAccepted: (entries: readonly NameEntry[]) => void = () => {};
   /**
@@ -100,7 +100,7 @@ export class NameRegistry {
    * Time at which each departed peer's entries will be dropped. BOUNDED by the peers in the table.
    */
   readonly #leaving = new Map<PeerName, number>();
-  /** The clock skew that last caused gossip to be rejected, and when that happened. */
+  /** The clock skew that last caused gossip to be rejected, and the time of that rejection. */
   #skew: { readonly seconds: number; readonly atMs: number } | null = null;
   #checkedMs = Number.NEGATIVE_INFINITY;
   #expiredMs = Number.NEGATIVE_INFINITY;
@@ -338,7 +338,8 @@ export class NameRegistry {
     const known = this.table.find(entry);
     if (known === undefined) {
       if (!isLive(entry)) return null;
-      // The version may be capped, but a tombstone also wins over a live entry of the same version.
+      // The increment has no effect at MAX_VERSION, but a tombstone still wins over a live entry of
+      // the same version.
       return { ...entry, tombstone: nowS, version: Math.min(entry.version + 1, MAX_VERSION) };
     }
     const isBehind = known.version < entry.version;
@@ -351,7 +352,7 @@ export class NameRegistry {
 
   /**
    * Returns a new entry for the same name with the case of one letter flipped. An entry at
-   * MAX_VERSION cannot be revived, but a different case gives it a new identity.
+   * MAX_VERSION can no longer be updated, but a different spelling counts as a new entry.
    */
   #respell(entry: NameEntry): NameEntry {
     const { hostname } = entry;
@@ -366,9 +367,9 @@ export class NameRegistry {
   }
 
   /**
-   * Merges gossiped entries. Expired tombstones are ignored unless they remove a live entry,
-   * because peers expire them at different times and they would circulate forever. A tombstone from
-   * the far future is redated to now.
+   * Merges gossiped entries. Expired tombstones are ignored unless they remove a live entry.
+   * Otherwise they would circulate forever, because peers expire them at different times. A
+   * tombstone dated far in the future is given the current time.
    */
   #merge(entries: readonly NameEntry[], nowS: number): readonly NameEntry[] {
     const wanted = entries.flatMap((entry) => {
@@ -465,8 +466,8 @@ export class NameRegistry {
       if (!isBack && nowMs < atMs) continue;
       this.#leaving.delete(origin);
       if (isBack) continue;
-      // Keep the entries as pending in case the peer returns shortly. Neighbours that have already
-      // synchronised with this host would not resend them.
+      // Keep the entries as pending in case the peer returns shortly, because neighbours that have
+      // already synchronised with this host would not resend them.
       for (const entry of this.table.entriesOf(origin)) this.#addPending(entry, nowMs);
       this.table.dropPeer(origin);
     }

@@ -26,7 +26,7 @@ interface Source {
 
 export class QueryLimits {
   readonly #isServed: (address: string) => boolean;
-  /** BOUNDED by MAX_SOURCES. */
+  /** Rate limiter state by client address. BOUNDED by MAX_SOURCES. */
   readonly #sources = new Map<string, Source>();
 
   /**
@@ -39,7 +39,8 @@ export class QueryLimits {
 
   admit(address: string, nowMs: number): DnsQueryAdmission {
     const source = this.#sourceOf(address, nowMs);
-    // Recheck a refused client, because this host may have joined its network since.
+    // Recheck a client that was refused before, because this host may since have joined the
+    // client's network.
     source.isServed ||= this.#isServed(address);
     if (!source.isServed) return 'stranger';
     return source.queries.tryTake(nowMs) ? 'serve' : 'flood';

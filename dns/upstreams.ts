@@ -49,14 +49,14 @@ export interface UpstreamsDeps {
 
 export class UpstreamResolvers {
   readonly #deps: UpstreamsDeps;
-  /** BOUNDED by the number of servers in resolv.conf. */
+  /** The state of each upstream resolver. BOUNDED by the number of servers in resolv.conf. */
   #servers: Server[] = [];
 
   constructor(deps: UpstreamsDeps) {
     this.#deps = deps;
   }
 
-  /** The servers that are not loops, in configuration order. */
+  /** The upstream resolvers that do not cause a forwarding loop, in configuration order. */
   get addresses(): readonly string[] {
     return this.#servers.filter(({ isLoop }) => !isLoop).map(({ address }) => address);
   }

@@ -53,8 +53,8 @@ const FORWARD: ZoneResult = { kind: 'forward' };
 /** Maximum length of a CNAME chain. A longer chain is assumed to be a loop. */
 const MAX_CHAIN = 8;
 /**
- * Query types that refer to a zone instead of a host. For these, an unknown single label is treated
- * as a top-level domain.
+ * Query types that refer to a zone instead of a host. In these queries, an unknown single-label
+ * name is treated as a top-level domain.
  */
 const DELEGATION_TYPES: ReadonlySet<string> = new Set(['NS', 'SOA', 'DNSKEY']);
 const SOA_TIMERS = { refresh: 3600, retry: 600, expire: 86_400 };
@@ -129,7 +129,7 @@ export class Zone {
     const answer = this.#resolveLocal(`${name}${this.#options.domain}`, type);
     if (answer.rcode === 'NOERROR') return { ...answer, authorities: [] };
     if (DELEGATION_TYPES.has(type)) return FORWARD;
-    // We are not authoritative for the root, so there is no SOA record to send along.
+    // This server is not authoritative for the root zone, so the response has no SOA record.
     return { ...answer, authoritative: false, authorities: [] };
   }
 
@@ -225,8 +225,7 @@ export class Zone {
       for (const type of addressTypes) {
         for (const record of this.#recordsOf(entries, type, target)) found.push(record);
       }
-      // Additional records are sent either completely or not at all, and this many cannot fit in a
-      // response.
+      // Return no additional records if they cannot all fit in a response.
       if (found.length > MAX_ADDITIONALS) return [];
     }
     return found;

@@ -58,13 +58,16 @@ export interface SessionsView {
   readonly isReachable: (name: PeerName) => boolean;
   /** Returns the `ip:port` at which other peers reach this peer, or an empty string if unknown. */
   readonly addressOf: (name: PeerName) => string;
-  /** Names of the overlays that this router offers, in order of preference. */
+  /**
+   * Names of the transports (such as fastdp and sleeve) that this router offers, in order of
+   * preference.
+   */
   readonly overlays: readonly string[];
 }
 
 const NEW_PASSWORD = localCloseReason(
   'missed-password',
-  'the network has a new password; set it on this peer, which runs Weave Net 2',
+  'the network password has changed; set the new password on this Weave Net 2 peer',
 );
 
 /** Close codes that mean the remote kernel has confirmed that the connection is closed. */
@@ -75,9 +78,9 @@ export interface AdmissionControlDeps {
   readonly view: SessionsView;
   readonly names: NameClaims;
   readonly counters: MeshCounters;
-  /** Asks the owner to call `flush` soon. */
+  /** Asks the owner of this object to call `flush` soon. */
   readonly onPending: () => void;
-  /** Asks the owner to persist `members.state()`. */
+  /** Asks the owner of this object to save the membership state to disk. */
   readonly onMembersChanged: () => void;
   /** Called when the network password changes, which may mean that hosts were removed. */
   readonly onNewPassword: (nowMs: number) => void;
@@ -183,7 +186,8 @@ export class AdmissionControl {
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
       this.#deps.counters.add('members-failed');
-      // The caller is already polling this session's actions, so it will see the close.
+      // The caller is already polling this session's actions, so it will notice that the connection
+      // has closed.
       session.connection.close(closeReasonFromError(error), nowMs);
     }
   }
@@ -223,8 +227,12 @@ export class AdmissionControl {
     const { name, hostKey } = introduction;
     const key = members.keyOf(name);
     if (hostKey === null || key === null || equalBytes(key, hostKey)) return;
-    const holder = `the host ${formatFingerprint(computeHostId(name, key))}`;
-    this.#deps.close(session, nameCollisionReason({ ...introduction, remoteAddr }, holder), nowMs);
+    const nameOwner = `the host ${formatFingerprint(computeHostId(name, key))}`;
+    this.#deps.close(
+      session,
+      nameCollisionReason({ ...introduction, remoteAddr }, nameOwner),
+      nowMs,
+    );
   }
 
   #decide(session: Session, introduction: PeerHandshakeInfo, nowMs: number): void {
@@ -249,7 +257,8 @@ export class AdmissionControl {
             : describeExisting(existing, introduction, session, this.#options.maxVersion >= 3),
         connectionCount: this.#deps.table.admittedCount,
         connLimit,
-        // This check needs up-to-date routes, so only run it at the connection limit.
+        // `needsLink` requires up-to-date routes, which are expensive, so only call it at the
+        // connection limit.
         needsLink:
           connLimit > 0 &&
           this.#deps.table.admittedCount >= connLimit &&
@@ -269,8 +278,8 @@ export class AdmissionControl {
       this.#deps.probe(existing, nowMs);
     }
     const hasOurName = introduction.name === name && introduction.uid !== uid;
-    const tells = hasOurName && introduction.seniorityMs !== null;
-    const refusal = tells ? names.refusalFor(introduction.uid, nowMs) : null;
+    const sendsRefusal = hasOurName && introduction.seniorityMs !== null;
+    const refusal = sendsRefusal ? names.refusalFor(introduction.uid, nowMs) : null;
     const last = refusal && { tag: CONTROL_TAG.nameTaken, payload: refusal };
     session.connection.refuse(decision.reason, nowMs, last);
     if (hasOurName) names.handleSameNamePeer(introduction, session, nowMs);
@@ -278,10 +287,10 @@ export class AdmissionControl {
 
   /** Returns true if the peer presents another host's name and UID without that host's key. */
   #isImpostor({ name, uid, hostKey }: PeerHandshakeInfo): boolean {
-    const there = this.#deps.table.byPeer(name)?.introduction;
+    const connectedPeer = this.#deps.table.byPeer(name)?.introduction;
     const isKnownUid = this.#deps.view.uidOf(name) === uid;
     const known = isKnownUid ? (this.#options.members?.keyOf(name) ?? null) : null;
-    const key = there?.uid === uid ? there.hostKey : known;
+    const key = connectedPeer?.uid === uid ? connectedPeer.hostKey : known;
     return key !== null && (hostKey === null || !equalBytes(key, hostKey));
   }
 
@@ -313,10 +322,10 @@ export class AdmissionControl {
       const { name, seniorityMs } = introduction;
       const address = this.#deps.table.byPeer(name)?.remoteAddr ?? this.#deps.view.addressOf(name);
       const { nickname } = decodeNameMessage(answer);
-      const holder = `the host ${excerpt(nickname)} (${address || 'address unknown'})`;
+      const nameOwner = `the host ${excerpt(nickname)} (${address || 'address unknown'})`;
       const reason = nameCollisionReason(
         { ...introduction, remoteAddr: session.remoteAddr },
-        holder,
+        nameOwner,
       );
       const last = { tag: CONTROL_TAG.nameTaken, payload: encodeNameRefusal(address, answer) };
       session.connection.refuse(reason, nowMs, seniorityMs === null ? null : last);
@@ -342,12 +351,8 @@ export class AdmissionControl {
   /** Returns the sessions that are waiting for a name check. */
   #waiting(): [Session, PeerHandshakeInfo][] {
     return [...this.#deps.table.all()].flatMap((session): [Session, PeerHandshakeInfo][] => {
-      const {
-        isAwaitingAdmission: holding,
-        isCheckingMembership,
-        introduction,
-      } = session.connection;
-      return holding && !isCheckingMembership && introduction !== null
+      const { isAwaitingAdmission, isCheckingMembership, introduction } = session.connection;
+      return isAwaitingAdmission && !isCheckingMembership && introduction !== null
         ? [[session, introduction]]
         : [];
     });
@@ -432,7 +437,10 @@ function nonMemberReason(
 ): CloseReason {
   const peer = `${excerpt(nickname)} (${formatPeerName(name)})`;
   if (reason === 'silent') {
-    return localCloseReason('members-timeout', `${peer} did not send its list of members in time`);
+    return localCloseReason(
+      'members-timeout',
+      `timed out waiting for the membership list from ${peer}`,
+    );
   }
   if (reason === 'removed') {
     return byPeer

@@ -24,7 +24,8 @@ import { showLinkAddress } from './topology/link-address.js';
 import type { Topology } from './topology/topology.js';
 
 /**
- * The mesh components that the status is built from, and the current monotonic and wall clock time.
+ * The mesh components from which the status is built, and the current monotonic and wall-clock
+ * times.
  */
 export interface MeshStatusSources {
   readonly topology: Topology;
@@ -127,7 +128,8 @@ function sessionStatus(session: AdmittedSession, source: MeshStatusSources): Con
     state: session.established ? 'established' : 'pending',
     address: session.remoteAddr,
     outbound: session.outbound,
-    // Gossip may have changed the nickname since the handshake.
+    // Prefer the nickname from the topology, because the peer may have been renamed since the
+    // handshake.
     peer: { name, nickname: peers.get(name)?.nickname ?? nickname },
     encrypted: sessionKey !== null,
     overlay: choice?.overlay ?? null,
@@ -184,15 +186,15 @@ function targetStatus(target: TargetStatus, source: MeshStatusSources): Connecti
  */
 function expectedAbsenceReason(
   peer: PeerName,
-  standings: PeerStateTracker,
+  peerStates: PeerStateTracker,
 ): ConnectionStatus['lastError'] {
-  const standing = standings.stateOf(peer);
-  if (standing === 'here' || standing === 'missing') return null;
+  const state = peerStates.stateOf(peer);
+  if (state === 'here' || state === 'missing') return null;
   const text =
-    standing === 'stopped'
-      ? `its router was stopped ${formatDuration(standings.silentMs(peer))} ago`
+    state === 'stopped'
+      ? `its router was stopped ${formatDuration(peerStates.silentMs(peer))} ago`
       : 'it left the network';
-  return { code: `peer-${standing}`, text };
+  return { code: `peer-${state}`, text };
 }
 
 function refusalStatus({ address, code, text }: RefusedConnection): ConnectionStatus {

@@ -3,7 +3,7 @@
  *
  *   tag u8 ‖ payload
  *
- * Gossip payloads are gob streams, and overlay control payloads have a fixed layout. These
+ * Gossip payloads are gob streams, and transport control payloads have a fixed layout. These
  * functions handle the payload only. `Connection.send(tag, payload)` adds the tag.
  * Source: docs/reference/wire-protocol.md 3.8, 5.2, 9.4.
  */
@@ -20,14 +20,17 @@ export const CONTROL_TAG = {
   gossipUnicast: 5,
   gossipBroadcast: 6,
   overlayControl: 7,
-  /** Protocol 3 only: membership exchange (see members/). */
+  /** Carries the membership exchange (see members/). Only protocol 3 uses this tag. */
   members: 8,
   /**
-   * v3 peers only: another host already uses the initiator's peer name (see
-   * peer/duplicate-peer-name.ts).
+   * Reports that another host already uses the initiator's peer name (see
+   * peer/duplicate-peer-name.ts). Only v3 peers use this tag.
    */
   nameTaken: 9,
-  /** Protocol 3 only: rekeying of an encrypted session (see peer/rekeying.ts). */
+  /**
+   * Carries the rekeying messages of an encrypted session (see peer/rekeying.ts). Only protocol 3
+   * uses this tag.
+   */
   freshKeys: 10,
 } as const;
 
@@ -51,7 +54,10 @@ export const GOSSIP_TAGS = {
 } as const;
 
 export interface OverlayControlMessage {
-  /** Index into the list of common overlays. Always 0 for old-style control messages. */
+  /**
+   * Index into the list of transports that both peers support. It is always 0 if the peer did not
+   * announce any transports.
+   */
   readonly forwarderIndex: number;
   readonly subTag: number;
   readonly data: Uint8Array;
@@ -94,8 +100,8 @@ export interface TaggedPayload {
 }
 
 /**
- * Encodes an overlay control message. A wrong `oldStyle` value or an out-of-range index crashes
- * Weave Net 2 routers.
+ * Encodes a control message for a transport such as sleeve. A wrong `oldStyle` value or an
+ * out-of-range index crashes Weave Net 2 routers.
  * @param oldStyle Whether the peer omitted the `Overlays` feature. The sub-tag (1 to 3) then
  *   replaces the tag.
  */
@@ -109,9 +115,9 @@ export function encodeOverlayControl(
 }
 
 /**
- * Decodes a message with tag 1, 2, 3 or 7. If overlays were negotiated, the tag is ignored, as in
- * Weave Net 2. Returns null if the message is shorter than two bytes, or has tag 7 and comes from
- * an old-style peer.
+ * Decodes a transport control message (tag 1, 2, 3 or 7). If the peer announced its transports, the
+ * tag is ignored, as in Weave Net 2. Returns null if the message is shorter than two bytes, or if
+ * it has tag 7 although the peer announced no transports.
  */
 export function decodeOverlayControl(
   tag: number,
@@ -128,7 +134,10 @@ export function decodeOverlayControl(
   return { forwarderIndex, subTag, data: payload.subarray(2) };
 }
 
-/** Returns true if messages with this tag are addressed to one of the connection's overlays. */
+/**
+ * Returns true if messages with this tag are addressed to one of the connection's overlay
+ * transports.
+ */
 export function isOverlayTag(tag: number): boolean {
   return (
     tag === CONTROL_TAG.overlayControl ||

@@ -18,8 +18,8 @@ export interface GossipData {
   /** Encodes a compact form for neighbours that support digests and can request missing state. */
   encodeShort?(): Iterable<Uint8Array>;
   /**
-   * Whether to compare digests instead of sending the data, because neighbours probably have most
-   * of it.
+   * Whether neighbours probably have most of this data already. If so, digests are compared instead
+   * of sending the data.
    */
   readonly isBulk?: boolean;
   /** Returns the data minus whatever came from this neighbour, or null if nothing remains. */
@@ -62,15 +62,18 @@ export interface GossipChannel {
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null;
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void;
   /**
-   * Splits a payload of at least LARGE_BYTES into smaller payloads that each take a few
-   * milliseconds at most to process. Channels whose payloads are always quick to process omit this.
+   * Splits a payload of at least LARGE_MESSAGE_BYTES into smaller payloads that each take at most a
+   * few milliseconds to process. Channels whose payloads are always small omit this function.
    */
   readonly cut?: (payload: Uint8Array) => Iterable<Uint8Array>;
   /** Returns the complete state, for periodic gossip and new connections. */
   completeState(): GossipData | null;
   /** The state's parts, for digest comparison. If undefined, the complete state is always sent. */
   readonly parts?: DigestibleState | undefined;
-  /** Whether the channel starts its own digest comparison with new neighbours. */
+  /**
+   * Whether the channel initiates digest comparisons with new neighbours itself, instead of leaving
+   * that to the gossip layer.
+   */
   readonly startsOwnComparison?: boolean;
 }
 
@@ -101,8 +104,9 @@ export interface TopologyGossipSender extends GossipSender {
   /** Sends data to one neighbour, even if its data path is not established yet. */
   neighbour(peer: PeerName, data: GossipData): void;
   /**
-   * Sends data to random neighbours. For bulk data, at most `count` digest-capable neighbours get a
-   * digest comparison and the rest of them get nothing, which avoids duplicate transfers.
+   * Sends data to random neighbours. Bulk data is not sent to neighbours that support digests.
+   * Instead, digests are compared with at most `count` of those neighbours, which avoids duplicate
+   * transfers.
    */
   spreadLimited(data: GossipData, count: number): void;
   /**

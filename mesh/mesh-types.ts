@@ -18,9 +18,12 @@ export interface MeshOptions {
   readonly nickname: string;
   /** A random non-zero ID that identifies this run of the router. */
   readonly uid: bigint;
-  /** A random 12-bit short ID. Only tests that imitate old peers pass null. */
+  /**
+   * A random 12-bit ID that identifies this peer in VXLAN headers. It is null only in tests that
+   * imitate peers without a short ID.
+   */
   readonly shortId: number | null;
-  /** TCP and UDP port. Discovered peers are assumed to use the same one. */
+  /** The router's TCP and UDP port. Discovered peers are assumed to use the same port. */
   readonly port: number;
   /** The membership list, or null if the network has no password and sessions are unencrypted. */
   readonly members: Members | null;
@@ -52,8 +55,8 @@ export interface MeshDeps {
   /** Clock for timing expensive work (see RouteScheduler). Inputs carry their own timestamps. */
   readonly clock?: Clock;
   /**
-   * The overlays in order of preference, such as fastdp before sleeve. Must not be empty. The mesh
-   * sets their `onEvent` callbacks.
+   * The overlay transports in order of preference, such as fastdp before sleeve. Must not be empty.
+   * The mesh sets their `onEvent` callbacks.
    */
   readonly overlays: readonly Overlay[];
   readonly log: Logger;
@@ -93,8 +96,8 @@ export type MeshAction =
   /** Asks the runner to persist `members.state()`. */
   | { readonly type: 'members-changed' }
   /**
-   * Reports that another host keeps this peer name. All sessions are closed, and the router must
-   * restart with a new name.
+   * Reports that this router has lost its peer name to another host. All sessions are closed, and
+   * the router must restart with a new name.
    */
   | { readonly type: 'name-lost'; readonly holder: PeerNameOwner }
   /**

@@ -1,7 +1,7 @@
 /**
  * The router's control plane as a single state machine that ties together sessions, topology,
- * gossip, overlays and the dialer. It takes bytes, time and commands as input, and `pollAction`
- * returns what to write, dial and close.
+ * gossip, overlay transports and the dialer. It takes bytes, time and commands as input, and
+ * `pollAction` returns what to write, dial and close.
  * Source: docs/reference/wire-protocol.md 3 to 9.
  *
  *   sockets ──> sessions ── admitted ──> topology.linkAdded, gossip, overlays
@@ -62,26 +62,26 @@ const INTERNAL_ERROR = localCloseReason(
 export class Mesh {
   /**
    * Called when actions become available outside a call from the runner, such as after an overlay
-   * event.
+   * transport event.
    */
   onPending: () => void = () => {};
   /** The replicated store of the records that each host publishes about itself. */
   readonly records: RecordStore;
   /**
-   * Returns the reason why traffic to newly connected peers must be held, or null if traffic may
-   * flow. Call `onPending` whenever the result changes.
+   * Returns the reason why traffic to newly connected peers must be blocked for now, or null if
+   * traffic may flow. Call `onPending` whenever the result changes.
    */
   dataHold: () => string | null = () => null;
   readonly #options: MeshOptions;
   readonly #counters = new MeshCounters();
   readonly #topology: Topology;
   readonly #topologySender: TopologyGossipSender;
-  readonly #standings: PeerStateTracker;
+  readonly #peerStates: PeerStateTracker;
   /** The state that this router announces to its neighbours when it stops. */
   #shutdownState: AnnouncedHostState = 'stopped';
   /**
-   * Whether another host has taken over this peer name. If so, a shutdown announcement would be
-   * attributed to that host.
+   * Whether this router has lost its peer name to another host. If so, it must not announce its
+   * shutdown, because peers would attribute the announcement to that host.
    */
   #hasLostName = false;
   readonly #names: NameClaims;
@@ -92,7 +92,10 @@ export class Mesh {
   readonly #overlays: OverlaySwitch;
   readonly #paths: SessionOverlays;
   readonly #relayed: RelayedPeers;
-  /** The channel that distributes member identities, or null without a password or protocol 3. */
+  /**
+   * The channel that distributes member identities. It is null unless the network has a password
+   * and uses protocol 3.
+   */
   readonly #identities: CardsChannel | null;
   readonly #peerGoneListeners: ((name: PeerName) => void)[] = [];
   readonly #peersChangedListeners: (() => void)[] = [];
@@ -147,8 +150,7 @@ export class Mesh {
       keyOf: (name) => options.members?.keyOf(name) ?? null,
       isNew: () => options.members?.isNew ?? true,
       uid: () => table.self.uid,
-      // Only count established sessions, because a neighbour that we have admitted may still refuse
-      // us.
+      // Only count established sessions, because an admitted neighbour may still refuse this host.
       isAlone: () => [...this.#sessions.table.admitted()].every(({ established }) => !established),
       hasOnlyLegacyNeighbours: () =>
         this.#sessions.table.legacySessions().length === this.#sessions.table.admittedCount,
@@ -211,7 +213,7 @@ export class Mesh {
         if (!table.peers.has(peer)) this.#forgetPeer(peer);
       },
     });
-    this.#standings = new PeerStateTracker({
+    this.#peerStates = new PeerStateTracker({
       self: name,
       nowMs,
       records: this.records,
@@ -226,7 +228,7 @@ export class Mesh {
       chosen,
       sessions,
       topology: table,
-      peerStates: this.#standings,
+      peerStates: this.#peerStates,
       nowMs,
       count,
       canReach: (peer) => this.canReach(peer),
@@ -250,8 +252,8 @@ export class Mesh {
     const { members, maxVersion } = options;
     this.#identities = members === null || maxVersion < 3 ? null : new CardsChannel(members);
     const { pairing, direct } = this.#relayed;
-    for (const own of [this.#names, pairing, direct, this.#identities]) {
-      if (own !== null) own.sender = gossip.register(own);
+    for (const component of [this.#names, pairing, direct, this.#identities]) {
+      if (component !== null) component.sender = gossip.register(component);
     }
   }
 
@@ -268,13 +270,13 @@ export class Mesh {
 
   /** Returns whether the peer is present, or else the reason for its absence. */
   peerState(peer: PeerName): PeerState {
-    return this.#standings.stateOf(peer);
+    return this.#peerStates.stateOf(peer);
   }
 
   /** Returns true if the peer is absent because it was stopped, has left or was removed. */
   isExpectedAbsent(peer: PeerName): boolean {
-    const standing = this.peerState(peer);
-    return standing !== 'here' && standing !== 'missing';
+    const state = this.peerState(peer);
+    return state !== 'here' && state !== 'missing';
   }
 
   /**
@@ -282,7 +284,7 @@ export class Mesh {
    * host.
    */
   hasLeftPermanently(peer: PeerName): boolean {
-    return this.#standings.hasLeftPermanently(peer);
+    return this.#peerStates.hasLeftPermanently(peer);
   }
 
   /** Returns true if another host may have this peer name, and so may own the same resources. */
@@ -321,7 +323,7 @@ export class Mesh {
     this.#neighbours.start(nowMs);
     this.#names.start(nowMs);
     this.#topology.start(this.#topologySender, nowMs);
-    this.#standings.publishState('here');
+    this.#peerStates.publishState('here');
   }
 
   /** Registers a component that replicates its state by gossip. Call before `start`. */
@@ -418,7 +420,7 @@ export class Mesh {
     this.#neighbours.review(nowMs);
     if (this.#gossipAtMs !== null && nowMs >= this.#gossipAtMs) {
       this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
-      this.#standings.noteReturns();
+      this.#peerStates.noteReturns();
       this.#gossip.spreadCompleteState();
       this.#neighbours.saveNeighbours();
     }
@@ -430,7 +432,10 @@ export class Mesh {
     next = earliestTimeout(next, this.#relayed.direct?.nextTimeout() ?? null);
     next = earliestTimeout(next, this.records.nextTimeout());
     if (this.#gossip.hasMore) {
-      next = earliestTimeout(next, { atMs: this.#nowMs, reason: 'rest of a large message' });
+      next = earliestTimeout(next, {
+        atMs: this.#nowMs,
+        reason: 'next chunk of a large gossip message',
+      });
     }
     if (this.#gossipAtMs === null) return next;
     return earliestTimeout(next, { atMs: this.#gossipAtMs, reason: 'periodic gossip' });
@@ -522,7 +527,7 @@ export class Mesh {
     this.#relayed.direct?.review(() => false);
     this.#names.start(nowMs);
     this.#topology.renewSelf(nowMs);
-    this.#standings.publishState('here');
+    this.#peerStates.publishState('here');
     this.#neighbours.dialer.retryNow(nowMs);
   }
 
@@ -544,7 +549,7 @@ export class Mesh {
       topology: this.#topology,
       sessions: this.#sessions,
       dialer: this.#neighbours.dialer,
-      peerStates: this.#standings,
+      peerStates: this.#peerStates,
       gossip: this.#gossip,
       overlays: this.#overlays,
       direct: this.#relayed.direct?.status() ?? [],
@@ -593,8 +598,8 @@ export class Mesh {
   }
 
   /**
-   * Brings the next gossip round forward after a peer name is released, because records from the
-   * name's new owner were previously rejected.
+   * Brings the next gossip round forward after a peer name has passed to a new host key. Records
+   * signed with that key were rejected until now and must be fetched again.
    */
   #compareAfterRelease(): void {
     const count = this.#options.members?.releasedNames ?? 0;
@@ -618,7 +623,7 @@ export class Mesh {
     this.stop(this.#nowMs);
   }
 
-  /** Adds an admitted peer to the topology, the gossip layer and the overlays. */
+  /** Adds an admitted peer to the topology, the gossip layer and the overlay transports. */
   #handleAdmitted(session: AdmittedSession, cipher: DataCipher, nowMs: number): void {
     const { connId, remoteAddr, outbound, introduction } = session;
     const { name, nickname, uid, shortId } = introduction;
@@ -681,7 +686,7 @@ export class Mesh {
 
   /**
    * Flushes pending work, starts sessions for queued inbound connections, and processes overlay
-   * events.
+   * transport events.
    */
   #processPending(): void {
     this.#paths.settle(this.#nowMs);
@@ -695,9 +700,9 @@ export class Mesh {
   }
 
   #announceShutdown(nowMs: number): void {
-    this.#standings.publishState(this.#shutdownState);
-    const pages = this.records.recordsFrom(this.#options.name, HOST_RECORD_TYPE.host);
-    for (const payload of encodeSignedRecords(pages)) {
+    this.#peerStates.publishState(this.#shutdownState);
+    const hostRecords = this.records.recordsFrom(this.#options.name, HOST_RECORD_TYPE.host);
+    for (const payload of encodeSignedRecords(hostRecords)) {
       this.#messages.sendAtOnce(this.records.name, payload, nowMs);
     }
   }

@@ -48,9 +48,9 @@ export class Neighbours {
       port: ownPort,
       discovery,
       connLimit,
-      isOverlayAddress: isOwn = () => false,
+      isOverlayAddress = () => false,
     } = options;
-    const { random, chosen, sessions, peerStates: standings, nowMs } = deps;
+    const { random, chosen, sessions, peerStates, nowMs } = deps;
     const { peers } = deps.topology;
     this.#self = self;
     this.#deps = deps;
@@ -64,16 +64,18 @@ export class Neighbours {
             const session = sessions.table.byPeer(peer);
             const remote = endpointIp(session?.remoteAddr ?? '');
             if (session === undefined || remote === null) return [];
-            return alternativeEndpoints(remote, session.introduction.addresses, isOwn).map(
-              formatEndpoint,
-            );
+            return alternativeEndpoints(
+              remote,
+              session.introduction.addresses,
+              isOverlayAddress,
+            ).map(formatEndpoint);
           },
           peers,
           self,
           connectedPeers: sessions.table.admittedPeers(),
           connectionCount: sessions.table.admittedCount,
           chosen: chosen.choose(peers, nowMs()),
-          peerState: (peer) => standings.stateOf(peer),
+          peerState: (peer) => peerStates.stateOf(peer),
         }),
       },
     );
@@ -89,7 +91,10 @@ export class Neighbours {
     this.saveTargets();
   }
 
-  /** Removes configured peers, and announces that the absent ones have left. */
+  /**
+   * Removes configured peers. Any of them that are not in the topology are announced as having left
+   * the network.
+   */
   forget(texts: readonly string[], nowMs: number): void {
     for (const peer of this.dialer.forget(texts, nowMs)) this.#dismiss(peer, 'left');
     this.saveTargets();
@@ -144,7 +149,7 @@ export class Neighbours {
   /** Handles a peer that has left the topology. */
   handleGone(peer: PeerName, nowMs: number): void {
     this.#deps.chosen.forget(peer);
-    // Start dialling the peer if it is a former neighbour.
+    // Refresh the dial targets, so that the peer is redialled if it was a neighbour.
     this.dialer.refreshSoon(nowMs);
   }
 
@@ -164,7 +169,7 @@ export class Neighbours {
       count('links-unused');
       sessions.close(session, UNUSED, nowMs);
     }
-    // The set of chosen peers changes over time, so refresh the dial targets.
+    // In a partial mesh, the set of selected peers changes over time, so refresh the dial targets.
     if (topology.peers.size > chosen.eager) this.dialer.refresh(nowMs);
   }
 

@@ -1,12 +1,13 @@
 /**
- * Runs a connection's overlays in parallel and selects the one to use
- * (docs/reference/wire-protocol.md 9). All overlays that both ends support are prepared and
- * confirmed together. The connection is established as soon as one overlay works, and closes when
- * all have failed. Partial overlays, which carry only some frames, are ignored for both decisions.
+ * Runs a connection's overlay transports (such as fastdp and sleeve) in parallel and selects the
+ * one to use (docs/reference/wire-protocol.md 9). All transports that both ends support are
+ * prepared and confirmed together. The connection is established as soon as one transport works,
+ * and closes when all have failed. Partial transports, which carry only some frames, do not count
+ * for either decision.
  *
  *   commonOverlays -> prepare -> confirm -> (established | failed)* -> stop
  *
- * Overlays may report events synchronously or later; `pollAction` returns the results.
+ * Transports may report events synchronously or later. `pollAction` returns the results.
  */
 import type { PeerName } from '../core/peer-name.js';
 import { TokenBucket } from '../core/rate-limit.js';
@@ -22,7 +23,8 @@ import {
 } from './overlay.js';
 
 /**
- * The sub-tags that are valid in old-style messages, where the sub-tag is sent as the message tag.
+ * The sub-tags that can be sent to a peer that announces no transports. For such a peer, the
+ * sub-tag is used as the message tag.
  */
 const OLD_STYLE_TAGS: ReadonlySet<number> = new Set([1, 2, 3]);
 
@@ -33,105 +35,118 @@ export type OverlaySwitchAction =
       readonly tag: number;
       readonly payload: Uint8Array;
     }
-  /** An overlay has started working, either for the first time or after `held`. */
+  /** An overlay transport has started working, either for the first time or after `held`. */
   | { readonly type: 'established'; readonly connId: number; readonly overlay: string }
-  /** No overlay currently works in both directions. The overlays keep retrying. */
+  /** No overlay transport currently works in both directions. The transports keep retrying. */
   | { readonly type: 'held'; readonly connId: number; readonly reason: string }
-  /** Traffic has moved to a different overlay. */
+  /** Traffic has moved to a different overlay transport. */
   | {
       readonly type: 'switched';
       readonly connId: number;
       readonly overlay: string;
-      /** Why the preferred overlay is not in use, or null if it is. */
+      /** Why the preferred overlay transport is not in use, or null if it is. */
       readonly fault: string | null;
     }
-  /** All overlays have failed, and the connection must be closed with this reason. */
+  /** All overlay transports have failed, and the connection must be closed with this reason. */
   | {
       readonly type: 'exhausted';
       readonly connId: number;
       readonly code: string;
       readonly reason: string;
     }
-  /** All overlays are ready to decrypt with this epoch's key. */
+  /** All overlay transports are ready to decrypt with this epoch's key. */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
   /** The neighbour has reported this host's observed address (see `OverlayEvent`). */
   | Extract<OverlayEvent, { type: 'seen' }>
   | PeerEvent;
 
-/** An overlay event about a peer that is not necessarily a neighbour. It is forwarded unchanged. */
+/**
+ * A transport event about a peer that is not necessarily a neighbour. It is forwarded unchanged.
+ */
 export type PeerEvent = Extract<
   OverlayEvent,
   { type: 'active' | 'pair-wanted' | 'pair-too-big' | 'branches-wanted' }
 >;
 
-/** The overlay that a connection is using, for status output. */
+/** The overlay transport that a connection is using, for status output. */
 export interface OverlayChoice {
   readonly overlay: string;
-  /** A sentence that explains why this overlay was chosen. */
+  /** A sentence that explains why this overlay transport was chosen. */
   readonly reason: string;
-  /** Why the preferred overlay is not in use, or null if it is. */
+  /** Why the preferred overlay transport is not in use, or null if it is. */
   readonly fault: string | null;
   readonly attributes: OverlayAttributes;
 }
 
 /**
- * Per-peer rate limit for overlay control messages: this burst size, then one message per 10 ms.
- * Path MTU discovery, the busiest legitimate use, needs about ten per second. The limit stops a
- * peer from filling the data plane thread's queue.
+ * Burst size of the per-peer rate limit on transport control messages. The sustained rate is one
+ * message per 10 ms, and path MTU discovery needs only a tenth of that. The limit stops a peer from
+ * filling the data plane thread's queue.
  */
 export const OVERLAY_CONTROL_BURST = 256;
 const CONTROL_INTERVAL_MS = 10;
-/** Maximum size of an overlay control message. The longest valid message is 66 bytes. */
+/** Maximum size of a transport control message. The longest valid message is 66 bytes. */
 export const MAX_CONTROL_BYTES = 1024;
 
 interface Candidate {
   readonly overlay: Overlay;
-  /** The overlay's state. `held` means that it is not working at the moment but keeps retrying. */
+  /**
+   * The overlay transport's state. `held` means that it is not working at the moment but keeps
+   * retrying.
+   */
   state: 'prepared' | 'established' | 'held' | 'failed';
-  /** Why the overlay is held or has failed. */
+  /** Why the overlay transport is held or has failed. */
   fault: string;
   attributes: OverlayAttributes;
-  /** Whether the overlay has yet to acknowledge `renewKey`. */
+  /** Whether the transport has not yet acknowledged the key passed to `renewKey`. */
   awaitsKey: boolean;
 }
 
 interface ConnectionOverlays {
   readonly connId: number;
-  /** The common overlays in local preference order. Control messages refer to them by index. */
+  /**
+   * The transports that both ends support, in local preference order. Control messages refer to
+   * them by index.
+   */
   readonly candidates: readonly Candidate[];
   readonly oldStyle: boolean;
   readonly controlBudget: TokenBucket;
   /** Whether datagrams are encrypted. */
   readonly hasKey: boolean;
-  /** The epoch of the key being installed in the overlays, or null if no rekey is in progress. */
+  /**
+   * The epoch of the key being installed in the overlay transports, or null if no rekey is in
+   * progress.
+   */
   newEpoch: number | null;
   established: boolean;
   exhausted: boolean;
-  /** The name of the most recently used overlay, or null if none has been used. */
+  /** The name of the most recently used overlay transport, or null if none has been used. */
   used: string | null;
 }
 
 /**
- * Returns the overlays that both ends support, in local preference order. In Weave Net 2 each end
- * numbers overlays by its own list, so all routers must use the order `fastdp sleeve`
+ * Returns the overlay transports that both ends support, in local preference order. In Weave Net 2
+ * each end numbers transports by its own list, so all routers must use the order `fastdp sleeve`
  * (wire-protocol.md C1).
- * @param theirs The peer's overlays, or null if it announced none, which implies sleeve.
+ * @param peerOverlays The peer's transports, or null if it announced none, which implies sleeve.
  */
 export function commonOverlays(
-  ours: readonly string[],
-  theirs: readonly string[] | null,
+  localOverlays: readonly string[],
+  peerOverlays: readonly string[] | null,
 ): readonly string[] {
-  const accepted = theirs ?? [OLD_STYLE_OVERLAY];
-  return ours.filter((name, index) => accepted.includes(name) && ours.indexOf(name) === index);
+  const accepted = peerOverlays ?? [OLD_STYLE_OVERLAY];
+  return localOverlays.filter(
+    (name, index) => accepted.includes(name) && localOverlays.indexOf(name) === index,
+  );
 }
 
 export class OverlaySwitch {
   readonly #overlays: readonly Overlay[];
-  /** Overlay state by connection ID. BOUNDED by the number of admitted connections. */
+  /** Overlay transport state by connection ID. BOUNDED by the number of admitted connections. */
   readonly #connections = new Map<number, ConnectionOverlays>();
   /**
-   * Actions not yet polled. BOUNDED by the events of one overlay call, because the owner polls
-   * after every input.
+   * Actions not yet polled. BOUNDED by the events of one overlay transport call, because the owner
+   * polls after every input.
    */
   readonly #actions: OverlaySwitchAction[] = [];
   readonly #onPending: () => void;
@@ -148,8 +163,8 @@ export class OverlaySwitch {
   };
 
   /**
-   * Subscribes to the overlays' events. `onPending` is called whenever `pollAction` may have new
-   * results.
+   * Subscribes to the overlay transports' events. `onPending` is called whenever `pollAction` may
+   * have new results.
    */
   constructor(deps: { readonly overlays: readonly Overlay[]; readonly onPending: () => void }) {
     this.#overlays = deps.overlays;
@@ -162,7 +177,7 @@ export class OverlaySwitch {
     }
   }
 
-  /** Names of the overlays that this router announces, in order of preference. */
+  /** Names of the overlay transports that this router announces, in order of preference. */
   get names(): readonly string[] {
     return this.#overlays.map((overlay) => overlay.name);
   }
@@ -177,11 +192,11 @@ export class OverlaySwitch {
   }
 
   /**
-   * Prepares every common overlay for a new connection.
-   * @param theirs The overlays that the peer announced, or null if it uses old-style messages.
+   * Prepares every transport that both ends of a new connection support.
+   * @param peerOverlays The transports that the peer announced, or null if it announced none.
    */
-  prepare(peering: OverlayPeering, theirs: readonly string[] | null): void {
-    const common = commonOverlays(this.names, theirs);
+  prepare(peering: OverlayPeering, peerOverlays: readonly string[] | null): void {
+    const common = commonOverlays(this.names, peerOverlays);
     const candidates = common.map(
       (name): Candidate => ({
         overlay: this.#overlays.find((overlay) => overlay.name === name) as Overlay,
@@ -195,7 +210,7 @@ export class OverlaySwitch {
     this.#connections.set(connId, {
       connId,
       candidates,
-      oldStyle: theirs === null,
+      oldStyle: peerOverlays === null,
       controlBudget: new TokenBucket(
         { capacity: OVERLAY_CONTROL_BURST, refillMs: CONTROL_INTERVAL_MS },
         0,
@@ -207,7 +222,8 @@ export class OverlaySwitch {
       used: null,
     });
     for (const { overlay } of candidates) {
-      // Each overlay gets its own copy of the key, because overlays wipe their key when they stop.
+      // Each overlay transport gets its own copy of the key, because transports wipe their key when
+      // they stop.
       overlay.prepare({ ...peering, sessionKey: peering.sessionKey?.slice() ?? null });
     }
   }
@@ -219,9 +235,9 @@ export class OverlaySwitch {
   }
 
   /**
-   * Forwards a message with tag 1, 2, 3 or 7 to its overlay. If overlays were announced, the tag is
-   * ignored (wire-protocol.md C3). A message for an unknown overlay, which would crash Weave Net 2,
-   * is counted and dropped (C2).
+   * Forwards a message with tag 1, 2, 3 or 7 to its overlay transport. If transports were
+   * announced, the tag is ignored (wire-protocol.md C3). A message for an unknown transport, which
+   * would crash Weave Net 2, is counted and dropped (C2).
    */
   handleControl(connId: number, tag: number, payload: Uint8Array, nowMs: number): void {
     const connection = this.#connections.get(connId);
@@ -243,8 +259,8 @@ export class OverlaySwitch {
   }
 
   /**
-   * Gives a copy of a new session key to each overlay. A `key-ready` action follows once all have
-   * installed it.
+   * Gives a copy of a new session key to each overlay transport. A `key-ready` action follows once
+   * all have installed it.
    */
   renewKey(connId: number, epoch: number, key: Uint8Array): void {
     const connection = this.#connections.get(connId);
@@ -260,7 +276,10 @@ export class OverlaySwitch {
     this.#noteKeys(connection);
   }
 
-  /** Switches the overlays to encrypting with the new key, once the peer can decrypt with it. */
+  /**
+   * Switches the overlay transports to encrypting with the new key, once the peer can decrypt with
+   * it.
+   */
   useNewKey(connId: number): void {
     const { hasKey = false, candidates = [] } = this.#connections.get(connId) ?? {};
     for (const { overlay, state } of candidates) {
@@ -297,7 +316,10 @@ export class OverlaySwitch {
     for (const overlay of this.#overlays) overlay.forgetPeer(peer);
   }
 
-  /** Returns the overlay in use, or null if the connection is unknown or has no usable overlay. */
+  /**
+   * Returns the overlay transport in use, or null if the connection is unknown or has no usable
+   * transport.
+   */
   choice(connId: number): OverlayChoice | null {
     const connection = this.#connections.get(connId);
     if (connection === undefined) return null;
@@ -439,7 +461,8 @@ export class OverlaySwitch {
 }
 
 /**
- * Returns the first established overlay, or else the first overlay that could still be established.
+ * Returns the first established overlay transport, or else the first transport that could still be
+ * established.
  */
 function selectOverlay(all: readonly Candidate[]): Candidate | undefined {
   const candidates = all.filter(({ overlay }) => overlay.isLane !== true);
@@ -450,7 +473,10 @@ function selectOverlay(all: readonly Candidate[]): Candidate | undefined {
   );
 }
 
-/** Returns status attributes with the number of working lanes and the names of blocked lanes. */
+/**
+ * Returns status attributes with the number of working lanes (additional data plane threads) and
+ * the names of the blocked lanes.
+ */
 function laneAttributes(candidates: readonly Candidate[]): OverlayAttributes {
   const namesOf = (wanted: Candidate['state']): string[] =>
     candidates.flatMap(({ overlay, state }) =>
@@ -462,13 +488,13 @@ function laneAttributes(candidates: readonly Candidate[]): OverlayAttributes {
 
 function explainChoice(connection: ConnectionOverlays, inUse: Candidate): string {
   const name = inUse.overlay.name;
-  const faults = connection.candidates.flatMap(({ overlay, state, fault }) => {
+  const problems = connection.candidates.flatMap(({ overlay, state, fault }) => {
     if (state === 'failed') return [`${overlay.name} failed: ${fault}`];
     return state === 'held' ? [`${overlay.name} is currently not working: ${fault}`] : [];
   });
-  const suffix = faults.length === 0 ? '' : ` (${faults.join('; ')})`;
+  const suffix = problems.length === 0 ? '' : ` (${problems.join('; ')})`;
   if (inUse.state !== 'established') {
-    return `${name} is preferred; no overlay has been confirmed yet${suffix}.`;
+    return `${name} is preferred; no transport has been confirmed yet${suffix}.`;
   }
   const better = connection.candidates
     .slice(0, connection.candidates.indexOf(inUse))
@@ -477,8 +503,8 @@ function explainChoice(connection: ConnectionOverlays, inUse: Candidate): string
   if (better.length > 0) {
     return `${name} works; ${better.join(', ')} is preferred but not confirmed yet${suffix}.`;
   }
-  if (connection.oldStyle) return `${name} works; the peer announces no other overlay${suffix}.`;
+  if (connection.oldStyle) return `${name} works; the peer announces no other transport${suffix}.`;
   if (connection.candidates.length === 1)
-    return `${name} is the only overlay that both ends support.`;
-  return `${name} is the best working overlay${suffix}.`;
+    return `${name} is the only transport that both ends support.`;
+  return `${name} is the best working transport${suffix}.`;
 }

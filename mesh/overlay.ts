@@ -7,7 +7,7 @@
 import type { Endpoint } from '../core/ip.js';
 import type { PeerName } from '../core/peer-name.js';
 
-/** The overlay assumed for peers that do not announce any. */
+/** The overlay transport assumed for peers that do not announce any. */
 export const OLD_STYLE_OVERLAY = 'sleeve';
 
 /**
@@ -16,7 +16,7 @@ export const OLD_STYLE_OVERLAY = 'sleeve';
  */
 export type DataCipher = 'none' | 'nacl' | 'aes-256-gcm' | 'aegis-256';
 
-/** The immutable properties of an admitted connection that overlays need. */
+/** The immutable properties of an admitted connection that overlay transports need. */
 export interface OverlayPeering {
   /** A local connection ID that is unique within this process and never reused. */
   readonly connId: number;
@@ -24,7 +24,10 @@ export interface OverlayPeering {
   readonly remotePeer: PeerName;
   /** The XOR of both ends' connection IDs, which authenticates heartbeats. */
   readonly connectionUid: bigint;
-  /** Whether this router opened the TCP connection. This flag is part of the nonces. */
+  /**
+   * Whether this router opened the TCP connection. The flag is included in nonces, so that the two
+   * directions never share a nonce.
+   */
   readonly outbound: boolean;
   /**
    * The local address of the TCP connection, used as the source of datagrams. If empty, the kernel
@@ -52,7 +55,10 @@ export interface OverlayPeering {
    * set when encryption is off because the peer is in a trusted subnet. Defaults to false.
    */
   readonly isPinned?: boolean;
-  /** The secret 32-byte key for epoch 1. It is null if and only if the cipher is `none`. */
+  /**
+   * The connection's initial 32-byte session key (epoch 1), which must be kept secret. It is null
+   * if and only if the cipher is `none`.
+   */
   readonly sessionKey: Uint8Array | null;
 }
 
@@ -77,35 +83,40 @@ export interface ForwardingTables {
   readonly broadcast: ReadonlyMap<PeerName, readonly PeerName[]>;
   /** The short IDs that may appear in VXLAN headers, by peer, including this router. */
   readonly shortIds?: ReadonlyMap<PeerName, number>;
-  /** Relayed peers to which this host must only send end-to-end encrypted frames. */
+  /**
+   * The peers that are reached through relays and must only be sent end-to-end encrypted frames.
+   */
   readonly sealed?: ReadonlySet<PeerName>;
 }
 
 /** The end-to-end key with which two hosts encrypt frames that other peers relay. */
 export interface PairKey {
   readonly cipher: Exclude<DataCipher, 'none' | 'nacl'>;
-  /** The secret 32-byte key. The overlay copies it. */
+  /** The secret 32-byte key. The overlay transport copies it. */
   readonly key: Uint8Array;
   /** A number from 0 to 255 that identifies the key in frames. */
   readonly epoch: number;
   /**
-   * Whether the peer is known to have the key. If not, the key is used for sending only after the
-   * peer has sent a frame with it.
+   * Whether the peer is known to have the key. If not, this host sends with the key only after it
+   * has received a frame encrypted with it.
    */
   readonly isReady: boolean;
 }
 
-/** Attributes shown after the overlay's name in status output, sorted by key. */
+/** Attributes shown after the overlay transport's name in status output, sorted by key. */
 export type OverlayAttributes = Readonly<Record<string, string | number | boolean>>;
 
 export type OverlayEvent =
-  /** The peer has acknowledged a heartbeat, so the overlay now works in both directions. */
+  /**
+   * The peer has acknowledged a heartbeat, so the overlay transport now works in both directions.
+   */
   | { readonly type: 'established'; readonly connId: number }
   /**
-   * The overlay is not working but keeps retrying. Other overlays should be used in the meantime.
+   * The overlay transport is not working but keeps retrying. Other transports should be used in the
+   * meantime.
    */
   | { readonly type: 'held'; readonly connId: number; readonly reason: string }
-  /** A control message to send to the peer's overlay over TCP. */
+  /** A control message to send to the peer's overlay transport over TCP. */
   | {
       readonly type: 'control';
       readonly connId: number;
@@ -116,18 +127,18 @@ export type OverlayEvent =
       readonly type: 'attributes';
       readonly connId: number;
       readonly attributes: OverlayAttributes;
-      /** The path MTU to the neighbour, if the overlay has discovered it. */
+      /** The path MTU to the neighbour, if the overlay transport has discovered it. */
       readonly pathMtu?: number;
     }
-  /** Acknowledges `renewKey`: the overlay can now decrypt with this epoch's key. */
+  /** Acknowledges `renewKey`: the overlay transport can now decrypt with this epoch's key. */
   | { readonly type: 'key-ready'; readonly connId: number; readonly epoch: number }
   /**
    * The path to the neighbour may be down or its MTU may have shrunk. Triggers `testPath` on the
-   * overlays.
+   * overlay transports.
    */
   | { readonly type: 'path-in-doubt'; readonly connId: number }
   /**
-   * The overlay cannot be used for this connection. `code` is stable, and `reason` is
+   * The overlay transport cannot be used for this connection. `code` is stable, and `reason` is
    * human-readable.
    */
   | {
@@ -146,9 +157,11 @@ export type OverlayEvent =
    * is one.
    */
   | { readonly type: 'pair-wanted'; readonly peer: PeerName }
-  /** The neighbour has reported the source address that it observes on our datagrams. */
+  /** The neighbour has reported the source address that it sees on this host's datagrams. */
   | { readonly type: 'seen'; readonly connId: number; readonly endpoint: Endpoint }
-  /** Requests a `setBranches` call, for relaying multicast streams from this source. */
+  /**
+   * Asks the mesh to call `setBranches`, so that multicast traffic from this source can be relayed.
+   */
   | { readonly type: 'branches-wanted'; readonly source: PeerName }
   /** An encrypted frame that this router is relaying exceeds the next hop's MTU. */
   | {
@@ -161,36 +174,47 @@ export type OverlayEvent =
 export const ACTIVE_INTERVAL_MS = 30_000;
 
 export interface Overlay {
-  /** The overlay's name in the `Overlays` feature, such as `sleeve`. */
+  /** The overlay transport's name in the `Overlays` feature, such as `sleeve`. */
   readonly name: string;
   /**
-   * Whether the overlay carries only some frames, so that the connection also needs a full overlay.
+   * Whether the overlay transport carries only some frames, so that the connection also needs a
+   * full transport.
    */
   readonly isPartial?: boolean;
-  /** Whether this is a partial overlay that carries a share of another overlay's flows. */
+  /**
+   * Whether this transport is a lane: an additional data plane thread that carries a share of
+   * another transport's flows.
+   */
   readonly isLane?: boolean;
-  /** Creates state for the connection. Datagrams from the peer are still ignored. */
+  /**
+   * Creates the transport's state for a connection. Datagrams from the peer are ignored until
+   * `confirm` is called.
+   */
   prepare(peering: OverlayPeering): void;
   /** Signals that the connection is in the topology, so heartbeats may start. */
   confirm(connId: number): void;
-  /** Handles a control message that the peer's overlay sent over TCP. The content is untrusted. */
+  /**
+   * Handles a control message that the peer's overlay transport sent over TCP. The content is
+   * untrusted.
+   */
   handleControl(connId: number, subTag: number, data: Uint8Array): void;
   /**
    * Installs a key that the neighbour will start encrypting with soon (peer/rekeying.ts). The
-   * overlay must respond with `key-ready`. Overlays without encryption omit this method.
-   * @param key The 32-byte key, which the overlay must wipe after use.
+   * overlay transport must respond with `key-ready`. Transports without encryption omit this
+   * method.
+   * @param key The 32-byte key, which the transport must wipe after use.
    */
   renewKey?(connId: number, epoch: number, key: Uint8Array): void;
   /**
-   * Starts encrypting with the most recently installed key, which the neighbour can now decrypt
-   * with.
+   * Starts encrypting with the most recently installed key. It is called once the neighbour can
+   * decrypt with that key.
    */
   useNewKey?(connId: number): void;
   /** Discards the state of a closed connection. Unknown IDs are ignored. */
   stop(connId: number): void;
   /** Immediately probes whether large packets still reach the neighbour. */
   testPath?(connId: number): void;
-  /** Passes on the path MTU that another overlay has discovered for this neighbour. */
+  /** Passes on the path MTU that another overlay transport has discovered for this neighbour. */
   setPathMtu?(connId: number, pathMtu: number): void;
   setForwarding(tables: ForwardingTables): void;
   /** Installs the end-to-end key for relayed frames to and from the peer. */

@@ -20,7 +20,8 @@ import type { Sessions } from './sessions.js';
 import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
 
 /**
- * Channels that neighbours never relay blindly, so an invalid message is the neighbour's own fault.
+ * Channels whose messages a neighbour always validates before relaying. An invalid message on these
+ * channels closes the session.
  */
 const UNRELAYED_CHANNELS: ReadonlySet<string> = new Set([TOPOLOGY_CHANNEL, DIGESTS_CHANNEL]);
 
@@ -100,8 +101,8 @@ export class SessionGossip {
       sessions.close(session, closeReasonFromError(error), nowMs);
       return;
     }
-    // Keep the session open. Routers relay channels that they cannot validate, so otherwise any
-    // host could disconnect us from our neighbours.
+    // Keep the session open. Routers relay messages that they cannot validate, so closing it would
+    // let any host disconnect this router from its neighbours.
     const neighbour = session.introduction?.name;
     const from = neighbour === undefined ? '' : formatPeerName(neighbour);
     const fields = { from, channel: excerpt(message.channel), error: errorText(error) };

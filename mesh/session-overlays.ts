@@ -1,7 +1,7 @@
 /**
- * Connects sessions to the data path. It starts overlays for admitted sessions, and passes their
- * events to the session and the topology. A link is only used for routing when both ends report it
- * as established.
+ * Connects sessions to the data path. It starts overlay transports for admitted sessions, and
+ * passes their events to the session and the topology. A link is only used for routing when both
+ * ends report it as established.
  *
  *   open ─> established ─> topology.linkEstablished        `dataHold` delays this
  *               ▲  └─ held ─┐
@@ -22,7 +22,10 @@ export interface SessionOverlaysDeps {
   readonly overlays: OverlaySwitch;
   readonly sessions: Sessions;
   readonly topology: Topology;
-  /** Returns the reason why traffic must be held, or null (see `Mesh.dataHold`). */
+  /**
+   * Returns the reason why traffic must be blocked for now, or null if it may flow (see
+   * `Mesh.dataHold`).
+   */
   readonly dataHold: () => string | null;
   /** Called when a neighbour reports this host's observed address. */
   readonly onSeen: (nowMs: number) => void;
@@ -32,8 +35,8 @@ export class SessionOverlays {
   readonly #options: Pick<MeshOptions, 'name' | 'ciphers' | 'isOverlayAddress'>;
   readonly #deps: SessionOverlaysDeps;
   /**
-   * Working overlays whose links are held back by `dataHold`, by connection ID. BOUNDED by the
-   * number of sessions.
+   * The working transport of each connection that `dataHold` is blocking, by connection ID. BOUNDED
+   * by the number of sessions.
    */
   readonly #withheld = new Map<number, string>();
 
@@ -45,7 +48,7 @@ export class SessionOverlays {
     this.#deps = deps;
   }
 
-  /** Why working links are being held back, or null if none are. */
+  /** The reason why working links are being blocked, or null if no link is blocked. */
   get dataHold(): string | null {
     return this.#withheld.size === 0 ? null : this.#deps.dataHold();
   }
@@ -54,7 +57,7 @@ export class SessionOverlays {
     const { connId, outbound, introduction } = session;
     const [local, remote] = [session.localAddr, session.remoteAddr].map(parseEndpoint);
     const { overlays } = this.#deps;
-    const { isOverlayAddress: isOwn = () => false } = this.#options;
+    const { isOverlayAddress = () => false } = this.#options;
     const isPinned = cipher === 'none' && introduction.sessionKey !== null;
     const hasOthers = remote !== undefined && remote !== null && !isPinned;
     overlays.prepare(
@@ -72,7 +75,7 @@ export class SessionOverlays {
           introduction.ciphers !== null && announceCiphers(this.#options.ciphers) !== null,
         isPinned,
         alternativeEndpoints: hasOthers
-          ? alternativeEndpoints(remote.ip, introduction.addresses, isOwn)
+          ? alternativeEndpoints(remote.ip, introduction.addresses, isOverlayAddress)
           : [],
         sessionKey: cipher === 'none' ? null : introduction.sessionKey,
       },
@@ -118,7 +121,7 @@ export class SessionOverlays {
     }
   }
 
-  /** Establishes the held links if `dataHold` has been lifted. */
+  /** Establishes the blocked links once `dataHold` allows traffic again. */
   settle(nowMs: number): void {
     if (this.#withheld.size === 0 || this.#deps.dataHold() !== null) return;
     for (const [connId, overlay] of this.#withheld) {

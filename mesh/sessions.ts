@@ -1,7 +1,7 @@
 /**
  * Manages sessions with other routers, from the accepted or dialled socket until the close. It
  * admits peers and remembers why connections were refused. The mesh then adds admitted peers to the
- * topology, gossip and overlays.
+ * topology, gossip and overlay transports.
  * Source: docs/reference/wire-protocol.md 3.1, 3.8 to 3.13.
  *
  *   handleAccepted ─> accept gate ─┐
@@ -76,9 +76,9 @@ export interface SessionsDeps {
   readonly log: RateLimitedLog;
   readonly view: SessionsView;
   readonly names: NameClaims;
-  /** Asks the owner to call `admission.flush` soon. */
+  /** Asks the owner of this object to call `admission.flush` soon. */
   readonly onPending: () => void;
-  /** Asks the owner to persist `members.state()`. */
+  /** Asks the owner of this object to save the membership state to disk. */
   readonly onMembersChanged: () => void;
   /** Called when the network password changes, which may mean that hosts were removed. */
   readonly onNewPassword: (nowMs: number) => void;
@@ -225,13 +225,13 @@ export class Sessions {
     this.#drain(session, nowMs);
   }
 
-  /** Continues a rekey once all overlays can decrypt with the new key. */
+  /** Continues a rekey once all overlay transports can decrypt with the new key. */
   handleKeyReady(session: Session, epoch: number, nowMs: number): void {
     session.connection.handleKeyReady(epoch, nowMs);
     this.#drain(session, nowMs);
   }
 
-  /** Marks the session as established once an overlay carries data in both directions. */
+  /** Marks the session as established once an overlay transport carries data in both directions. */
   handleEstablished(session: AdmittedSession, overlay: string, nowMs: number): void {
     session.established = true;
     session.establishedMs ??= nowMs;
@@ -257,7 +257,10 @@ export class Sessions {
     this.#probe(session, nowMs);
   }
 
-  /** Logs a switch to a different overlay. `fault` says why the preferred overlay is not in use. */
+  /**
+   * Logs a switch to a different overlay transport. `fault` says why the preferred transport is not
+   * in use.
+   */
   handleSwitched(
     session: AdmittedSession,
     overlay: string,
@@ -265,7 +268,7 @@ export class Sessions {
     nowMs: number,
   ): void {
     const reason = fault === null ? {} : { reason: fault };
-    this.#log(session, 'connection switched overlay', { overlay, ...reason }, nowMs);
+    this.#log(session, 'connection switched transport', { overlay, ...reason }, nowMs);
   }
 
   close(session: Session, reason: CloseReason, nowMs: number): void {
@@ -431,7 +434,8 @@ export class Sessions {
     counters.add('handshakes-ok');
     if (!session.outbound) this.#gate.refundToken(session.remoteAddr, nowMs);
     const admitted = this.table.admit(session, introduction);
-    // The new session is already in the table, so the peer stays in the topology.
+    // Close the replaced session only now. The new session is already in the table, so the peer
+    // stays in the topology.
     if (replaced !== undefined && replaces !== null) this.close(replaced, replaces, nowMs);
     session.lastFault = this.#lastEnds.get(introduction.name) ?? null;
     this.#refusals.forget(rateLimitKey(session.remoteAddr));

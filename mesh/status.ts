@@ -21,7 +21,7 @@ export interface PeerStatus {
   readonly nickname: string;
   readonly uid: bigint;
   readonly version: bigint;
-  /** The peer's short ID, or null if it has none. */
+  /** The 12-bit ID that identifies the peer in VXLAN headers, or null if it has none. */
   readonly shortId: number | null;
   readonly connections: readonly PeerConnectionStatus[];
 }
@@ -50,11 +50,13 @@ export interface ConnectionStatus {
   readonly peer: { readonly name: PeerName; readonly nickname: string } | null;
   /** Whether the TCP session is encrypted. */
   readonly encrypted: boolean;
-  /** The overlay in use, such as `sleeve`, or null if there is none yet. */
+  /** The overlay transport in use, such as `sleeve`, or null if there is none yet. */
   readonly overlay: string | null;
-  /** A sentence that explains why this overlay is in use. */
+  /** A sentence that explains why this overlay transport is in use. */
   readonly overlayReason: string | null;
-  /** Why the preferred overlay is not in use, or null if it is or there is no overlay. */
+  /**
+   * Why the preferred overlay transport is not in use, or null if it is or there is no transport.
+   */
   readonly overlayFault: string | null;
   readonly attributes: OverlayAttributes;
   /** Why the last attempt or session ended, as a stable code and a human-readable message. */
@@ -65,8 +67,8 @@ export interface ConnectionStatus {
   /** The IPv6 range of the peer's workloads, such as `fd00::/96`, or null if it has none. */
   readonly ipv6Range: string | null;
   /**
-   * Whether the peer runs Weave Net 2. The protocol version does not show this, because v3 peers
-   * also use protocol 2 without a password.
+   * Whether the peer runs Weave Net 2. The protocol version is not enough to tell, because v3 peers
+   * also use protocol 2 in a network without a password.
    */
   readonly isLegacy: boolean;
 }

@@ -49,7 +49,7 @@ export interface DnsServerOptions {
 }
 
 export interface DnsServerDeps {
-  /** The name table that queries are answered from. */
+  /** The name table from which queries are answered. */
   readonly table: NameTable;
   readonly overlayNetworks: () => readonly Cidr[];
   readonly clock: Clock;
@@ -164,7 +164,7 @@ export class DnsServer {
     if (this.#networks.refresh()) this.#limits.forget();
     const before = this.#listeners.addresses;
     await this.#listeners.refresh();
-    // We must not forward queries to an address that we listen on ourselves.
+    // Refilter the upstream resolvers, so that this server never forwards queries to itself.
     if (this.#listeners.addresses.join() !== before.join()) {
       this.#setUpstreams(this.#configured);
       this.#deps.onAddresses?.(this.#listeners.addresses);

@@ -63,8 +63,11 @@ export class DnsForwarder {
    */
   async forward(query: Buffer, forwarded: ForwardedQueryClient): Promise<Buffer | Rcode> {
     const { counters } = this.#deps;
-    const mine = [...this.#pending.values()].filter((client) => client === forwarded.client);
-    const isFull = this.#pending.size >= MAX_PENDING || mine.length >= MAX_PENDING_PER_CLIENT;
+    const clientQueries = [...this.#pending.values()].filter(
+      (client) => client === forwarded.client,
+    );
+    const isFull =
+      this.#pending.size >= MAX_PENDING || clientQueries.length >= MAX_PENDING_PER_CLIENT;
     if (isFull || this.#closed) {
       counters.upstreamFailed('overload');
       return 'REFUSED';
@@ -73,7 +76,7 @@ export class DnsForwarder {
     const abort = new AbortController();
     this.#pending.set(abort, forwarded.client);
     try {
-      const answer = await this.#ask(query, forwarded, abort.signal);
+      const answer = await this.#queryResolvers(query, forwarded, abort.signal);
       return answer === null ? 'SERVFAIL' : fitToClient(answer, query, forwarded);
     } finally {
       this.#pending.delete(abort);
@@ -104,26 +107,27 @@ export class DnsForwarder {
     const { timeoutMs, port = DNS_PORT } = this.#options;
     // Use a new random ID for each attempt, so that an attacker who sees one query cannot forge
     // responses to the others.
-    const own = Buffer.from(query);
-    own.writeUInt16BE(randomBelow(this.#deps.random, 0x10000), 0);
-    return queryUpstream(own, { address, port, transport, timeoutMs, signal });
+    const attemptQuery = Buffer.from(query);
+    attemptQuery.writeUInt16BE(randomBelow(this.#deps.random, 0x10000), 0);
+    return queryUpstream(attemptQuery, { address, port, transport, timeoutMs, signal });
   }
 
   /**
    * Queries the resolvers. Returns the first good response, or else the first error response, or
    * null if none replied.
    */
-  async #ask(
+  async #queryResolvers(
     query: Buffer,
     forwarded: ForwardedQueryClient,
     signal: AbortSignal,
   ): Promise<Buffer | null> {
     const { upstreams, clock } = this.#deps;
-    // Every attempt adds an abort listener, so the default listener limit would trigger a warning.
+    // Lift the limit on abort listeners. Every attempt adds one, and Node.js warns about more than
+    // ten.
     setMaxListeners(0, signal);
-    const once = upstreams.order(clock.nowMs());
+    const servers = upstreams.order(clock.nowMs());
     // Query each server twice, in case a datagram is lost.
-    let left = [...once, ...once];
+    let left = [...servers, ...servers];
     let errorResponse: Buffer | null = null;
     const running = new Map<number, Promise<{ key: number; answer: Buffer | null }>>();
     while (left.length + running.size > 0 && !signal.aborted) {
@@ -131,7 +135,7 @@ export class DnsForwarder {
       const hedgeTimer: Promise<null>[] = [];
       if (server !== undefined) {
         const key = left.length;
-        const attempt = this.#askOne(query, server, forwarded, signal);
+        const attempt = this.#queryResolver(query, server, forwarded, signal);
         running.set(
           key,
           attempt.then((answer) => ({ key, answer })),
@@ -149,13 +153,13 @@ export class DnsForwarder {
       if (!isRetryableError(first.answer)) return first.answer;
       errorResponse ??= first.answer;
       // Skip the second round after an error response, because the servers would only repeat it.
-      if (left.length <= once.length) left = [];
+      if (left.length <= servers.length) left = [];
     }
     return errorResponse;
   }
 
   /** Queries one resolver. Returns null if the query fails. */
-  async #askOne(
+  async #queryResolver(
     query: Buffer,
     server: string,
     { transport, limitBytes }: ForwardedQueryClient,

@@ -49,7 +49,7 @@ export class DnsListeners {
   readonly #deps: ListenersDeps;
   /** Open listeners, keyed by address. BOUNDED by MAX_ADDRESSES. */
   readonly #open = new Map<string, readonly Listener[]>();
-  /** Error codes of the addresses that could not be bound. */
+  /** The error code for each address that could not be bound. */
   #failed = new Map<string, string>();
   #refreshing: Promise<void> = Promise.resolve();
   #closed = false;

@@ -1,6 +1,6 @@
 /**
- * Sends one query to one resolver, over UDP or TCP. Each query has its own socket: an attacker who
- * forges answers has to guess the source port as well as the random id (RFC 5452).
+ * Sends one query to one resolver, over UDP or TCP. Each query uses a new socket, so an attacker
+ * who forges responses must guess the source port as well as the random query ID (RFC 5452).
  */
 import { createSocket } from 'node:dgram';
 import { connect } from 'node:net';
@@ -62,7 +62,8 @@ function overUdp(
   socket.on('message', (answer) => {
     if (isResponseTo(query, answer)) finish(answer);
   });
-  // Use the event instead of a `connect` callback, which would also be called on failure.
+  // Listen for the `connect` event instead of passing a callback, because Node.js also calls the
+  // callback on failure.
   socket.once('connect', () => {
     socket.send(query, (error) => {
       if (error !== null) finish(unreachable(error));
@@ -84,7 +85,8 @@ function overTcp(
   length.writeUInt16BE(query.length);
   socket.once('connect', () => socket.write(Buffer.concat([length, query])));
   let received: Buffer = Buffer.alloc(0);
-  // BOUNDED by the 16-bit length prefix, because the connection is closed after one message.
+  // The receive buffer is BOUNDED by the 16-bit length prefix, because the connection is closed
+  // after one message.
   socket.on('data', (chunk: Buffer) => {
     received = Buffer.concat([received, chunk]);
     const wanted = received.length < 2 ? null : 2 + received.readUInt16BE(0);

@@ -1,6 +1,7 @@
 /**
- * Reads the host's resolv.conf and notices changes by polling its modification time and inode.
- * Unlike watching, this works if the file is replaced, is a symbolic link, or does not exist yet.
+ * Reads the host's resolv.conf and detects changes by polling its modification time and inode.
+ * Unlike inotify, polling still works if the file is replaced, is a symbolic link or does not exist
+ * yet.
  */
 import { statSync } from 'node:fs';
 import { errorCode, errorText } from '../../core/errors.js';

@@ -91,8 +91,9 @@ export class ServedNetworks {
   #hasChanged = false;
 
   /**
-   * Creates the list. `allowed` holds IPv4 or IPv6 CIDRs to serve in addition to the host's own
-   * networks.
+   * Creates the list of networks whose clients may query the server.
+   * @param allowed IPv4 or IPv6 CIDRs to serve in addition to the host's directly connected
+   *   networks.
    */
   constructor(allowed: readonly string[]) {
     this.#allowed = allowed;
@@ -112,13 +113,15 @@ export class ServedNetworks {
 
   #scan(): void {
     this.#scannedMs = performance.now();
-    const own = localAddresses().map(({ address, prefixLength }) => `${address}/${prefixLength}`);
-    const key = own.join();
+    const localCidrs = localAddresses().map(
+      ({ address, prefixLength }) => `${address}/${prefixLength}`,
+    );
+    const key = localCidrs.join();
     if (key === this.#key) return;
     this.#key = key;
     this.#hasChanged = true;
     this.#list = new BlockList();
-    for (const cidr of [...this.#allowed, ...own]) addCidr(this.#list, cidr);
+    for (const cidr of [...this.#allowed, ...localCidrs]) addCidr(this.#list, cidr);
   }
 
   /**

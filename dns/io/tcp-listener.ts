@@ -1,6 +1,6 @@
 /**
- * DNS over TCP on one address: length-prefixed messages, answered in any order (RFC 7766). Clients
- * that do not send or read in time are disconnected.
+ * Serves DNS over TCP on one address. Messages are length-prefixed and may be answered in any order
+ * (RFC 7766). Clients that are too slow to send or read are disconnected.
  */
 import { createServer, type Server, type Socket } from 'node:net';
 import type { Listener } from './udp-listener.js';
@@ -36,12 +36,12 @@ export async function listenTcp(
   const perClient = new Map<string, number>();
   const server = createServer((socket) => {
     const client = socket.remoteAddress ?? '';
-    const mine = perClient.get(client) ?? 0;
-    if (!isServed(client) || mine >= MAX_CONNECTIONS_PER_CLIENT) {
+    const clientConnections = perClient.get(client) ?? 0;
+    if (!isServed(client) || clientConnections >= MAX_CONNECTIONS_PER_CLIENT) {
       socket.destroy();
       return;
     }
-    perClient.set(client, mine + 1);
+    perClient.set(client, clientConnections + 1);
     socket.once('close', () => {
       const rest = (perClient.get(client) ?? 1) - 1;
       if (rest === 0) perClient.delete(client);

@@ -38,8 +38,8 @@ export async function listenUdp(
     void close();
     onLost(error);
   });
-  // Avoid `recv`, which registers a listener per datagram and drops datagrams that arrive between
-  // calls.
+  // Use the `message` event instead of the library's `recv` method, which drops datagrams that
+  // arrive between calls.
   socket.on('message', (message, source) => {
     // Drop queries from port 0, because `send` would throw when replying.
     if (source.port === 0) return;

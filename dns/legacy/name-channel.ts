@@ -1,7 +1,7 @@
 /**
  * Implements the Weave Net 2 `nameserver` gossip channel, which delivers every host's A records to
- * legacy peers. Entries about hosts that publish signed name records (dns/name-records.ts) are relayed
- * but not trusted.
+ * legacy peers. Entries for hosts that publish signed name records (dns/name-records.ts) are
+ * relayed but not trusted.
  * Source: docs/reference/weavedns.md 4.
  */
 import type { Clock } from '../../core/clock.js';
@@ -26,13 +26,16 @@ import { nameserverGossipCodec } from './gossip-codec.js';
  * size limit.
  */
 const ENTRIES_PER_MESSAGE = 5_000;
-/** Approximate memory of a reference to an entry; the entry itself is shared with the table. */
+/**
+ * Approximate memory used per queued entry. Only a reference is counted, because the entry itself
+ * is shared with the name table.
+ */
 const BYTES_PER_ENTRY = 150;
 /** Size of the chunks in which a large message is processed. */
 const PART_BYTES = 32 * 1024;
 /**
- * An update with more entries than this is treated as a bulk table sync, which other peers probably
- * have already.
+ * An update with more entries than this is treated as a bulk transfer, because neighbours probably
+ * have most of the entries already.
  */
 const MAX_UPDATE_ENTRIES = 32;
 
@@ -107,8 +110,8 @@ export interface NameChannelDeps {
 class NameChannel implements GossipChannel {
   readonly name = nameserverGossipCodec.channel;
   /**
-   * The gossip state has one part per origin peer, excluding peers that publish signed name
-   * records.
+   * The channel's state, split into one part per origin peer for digest comparison. Peers that
+   * publish signed name records are excluded.
    */
   readonly parts: DigestibleState;
   readonly #deps: NameChannelDeps;
@@ -209,16 +212,16 @@ export function registerNameReplication(mesh: NamesMesh, deps: NameChannelDeps):
   const { names } = deps;
   const { records, topology } = mesh;
   names.publishesSignedNames = (peer) => records.isOrigin(peer);
-  const pages = new NameRecordSync(names, records);
+  const recordSync = new NameRecordSync(names, records);
   const channel = new NameChannel(deps);
   const legacySender = mesh.registerChannel(channel);
   names.onBroadcast = (entries) => {
-    // Skip the broadcast if there are no legacy peers. One that joins later gets the full table
-    // from its neighbours.
+    // Skip the broadcast if there are no legacy peers. A legacy peer that joins later gets the full
+    // table from its neighbours.
     const hasLegacyPeers = [...topology.peers.keys()].some((peer) => !records.isOrigin(peer));
     const news = hasLegacyPeers ? channel.news(entries) : null;
     if (news !== null) legacySender.broadcast(news);
-    pages.write(entries);
+    recordSync.write(entries);
   };
   names.onPendingAccepted = (entries) => {
     const news = channel.news(entries);

@@ -49,8 +49,8 @@ const STEPS = ['compare', 'ask', 'want', 'whole', 'others'] as const;
 type Step = (typeof STEPS)[number];
 
 /**
- * Target bucket size. A mismatch transfers one bucket's digests, so the bucket count grows with the
- * state.
+ * Target number of state parts per bucket. A mismatch transfers all digests in the bucket, so the
+ * number of buckets grows with the state.
  */
 const PARTS_PER_BUCKET = 16;
 const MAX_BUCKETS = 1024;
@@ -58,7 +58,10 @@ const MAX_BUCKETS = 1024;
 export const MAX_DIGESTS_BYTES = 512 * 1024;
 /** Maximum number of channels compared in one message. */
 const MAX_BATCHED_COMPARES = 16;
-/** Maximum number of parts that a pending message requests. The next comparison finds the rest. */
+/**
+ * Maximum number of state parts that one pending message requests. Any remaining parts are found by
+ * the next comparison.
+ */
 const MAX_WANTED = 65_536;
 const NO_PARTS: DigestibleState = { digests: () => new Map(), stateOf: () => null };
 
@@ -119,7 +122,8 @@ export interface DigestResponse {
 }
 
 /**
- * Returns true if the channel has state to compare. Otherwise the neighbour starts the comparison.
+ * Returns whether the channel has any state to compare. If it has none, the neighbour starts the
+ * comparison instead.
  */
 export const hasStateToCompare = ({ parts }: PartialGossipChannel): boolean =>
   (parts?.digests().size ?? 0) > 0;
@@ -156,15 +160,15 @@ export function respondToDigests(
 ): DigestResponse[] {
   if (payload.length > MAX_DIGESTS_BYTES) throw invalid(`${payload.length} bytes`);
   const reader = new ByteReader(payload);
-  const answers: DigestResponse[] = [];
+  const responses: DigestResponse[] = [];
   do {
-    if (answers.length >= MAX_BATCHED_COMPARES) throw invalid('too many steps');
-    answers.push(answerNext(reader, channels));
+    if (responses.length >= MAX_BATCHED_COMPARES) throw invalid('too many steps in one message');
+    responses.push(respondToStep(reader, channels));
   } while (reader.remaining > 0);
-  return answers;
+  return responses;
 }
 
-function answerNext(
+function respondToStep(
   reader: ByteReader,
   channels: ReadonlyMap<string, PartialGossipChannel>,
 ): DigestResponse {
@@ -197,9 +201,9 @@ function answerNext(
     // channel.
     return { ...nothing, reply: toGossipData({ step: 'whole', channel: name, count, chosen }) };
   }
-  const ours = channel.parts.digests();
+  const localDigests = channel.parts.digests();
   if (step === 'compare') {
-    const sums = bucketSums(ours, count);
+    const sums = bucketSums(localDigests, count);
     for (let i = 0; i < count; i++) if (reader.u64be() !== sums[i]) chosen.add(i);
     if (chosen.size === 0) return nothing;
     const buckets = bucketsFor(channel);
@@ -207,17 +211,18 @@ function answerNext(
     return { ...nothing, reply: toGossipData({ step: 'ask', channel, count, chosen }) };
   }
   for (let left = reader.u16be(); left > 0; left--) chosen.add(reader.u16be());
-  const theirs = new Map<number, bigint>();
-  while (reader.remaining > 0) theirs.set(reader.u48be(), reader.u64be());
+  const remoteDigests = new Map<number, bigint>();
+  while (reader.remaining > 0) remoteDigests.set(reader.u48be(), reader.u64be());
   const lacking = new Set<number>();
-  for (const [key, digest] of ours) {
-    if (chosen.has(key % count) && theirs.get(key) !== digest) lacking.add(key);
+  for (const [key, digest] of localDigests) {
+    if (chosen.has(key % count) && remoteDigests.get(key) !== digest) lacking.add(key);
   }
   const wanted = new Set<number>();
-  for (const [key, digest] of theirs) {
-    if (ours.get(key) !== digest) wanted.add(key);
-    // Deleted parts have no digest, and the neighbour may have missed the deletion.
-    if (!ours.has(key)) lacking.add(key);
+  for (const [key, digest] of remoteDigests) {
+    if (localDigests.get(key) !== digest) wanted.add(key);
+    // Also send parts that have no local digest. They may have been deleted, and the neighbour may
+    // have missed the deletion.
+    if (!localDigests.has(key)) lacking.add(key);
   }
   const state = lacking.size === 0 ? null : channel.parts.stateOf(lacking);
   return {

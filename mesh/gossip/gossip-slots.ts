@@ -15,12 +15,15 @@ import type { GossipData } from '../gossip-channel.js';
 
 /** Maximum number of unicasts queued per connection. Further unicasts are dropped. */
 export const MAX_QUEUED_UNICASTS = 4096;
-/** Maximum total size of queued unicasts. This exceeds the largest message, so any message fits. */
+/**
+ * Maximum total size of queued unicasts. The limit is larger than the largest message, so any
+ * single message fits.
+ */
 const MAX_UNICAST_BYTES = 16 * 1024 * 1024;
 
 /**
- * Number of consecutive unicasts after which other gossip is sent, so that a flood cannot starve
- * it.
+ * Maximum number of consecutive unicasts to send before other gossip gets a turn. This stops a
+ * flood of unicasts from starving other gossip.
  */
 const UNICASTS_PER_TURN = 16;
 
@@ -33,7 +36,7 @@ interface OutgoingHead {
 interface Encoding {
   readonly head: OutgoingHead;
   readonly payloads: Iterator<Uint8Array>;
-  /** Memory that is accounted as pending until the last payload has been sent. */
+  /** The memory that counts towards the queue's size until the last payload has been sent. */
   readonly heldBytes: number;
 }
 
@@ -50,10 +53,11 @@ export class GossipSendQueue {
   readonly #localPeer: PeerName;
   readonly #isShort: boolean;
   /**
-   * Pending data by channel name. BOUNDED by the number of registered channels plus MAX_SURROGATE_CHANNELS.
+   * Pending data by channel name. BOUNDED by the number of registered channels plus
+   * MAX_SURROGATE_CHANNELS.
    */
   readonly #channels = new Map<string, ChannelSlots>();
-  /** BOUNDED by MAX_QUEUED_UNICASTS and MAX_UNICAST_BYTES. */
+  /** Queued unicasts, oldest first. BOUNDED by MAX_QUEUED_UNICASTS and MAX_UNICAST_BYTES. */
   readonly #unicasts: GossipMessage[] = [];
   #unicastBytes = 0;
   #unicastsInARow = 0;

@@ -20,7 +20,10 @@ import { GossipSendQueue } from './gossip-slots.js';
 import { LARGE_MESSAGE_BYTES, LargeMessageQueue } from './large-messages.js';
 import { SURROGATE_DEDUP_WINDOW_MS, SurrogateChannel } from './surrogate-channel.js';
 
-/** Maximum number of unknown channels that this router relays. Real networks have at most two. */
+/**
+ * Maximum number of unknown gossip channels that this router relays. Real networks have at most two
+ * unknown channels.
+ */
 export const MAX_SURROGATE_CHANNELS = 32;
 /** Maximum length of a channel name. Messages with longer names are dropped. */
 const MAX_CHANNEL_NAME_LENGTH = 256;
@@ -29,8 +32,8 @@ export const MAX_PENDING_GOSSIP_BYTES = 256 * 1024 * 1024;
 /** How often the complete state of all channels is sent to random neighbours. */
 export const GOSSIP_INTERVAL_MS = 30_000;
 /**
- * Number of neighbours whose digests are compared in each gossip round. They relay any new state
- * that they receive, like any other update.
+ * Number of neighbours with which digests are compared in each gossip round. Those neighbours relay
+ * any new state to the rest of the mesh.
  */
 const COMPARED_NEIGHBOURS = 4;
 /** Per-neighbour rate limit on digest replies, which can be as large as the complete state. */
@@ -61,7 +64,7 @@ export interface GossipOptions {
 export interface GossipDeps {
   /** Returns the current routes, recalculating them if the topology has changed. */
   routes(): GossipRoutes;
-  /** Returns the neighbours that have few other links from which to receive gossip. */
+  /** Returns the neighbours that have few other links and might therefore miss random gossip. */
   fewLinked(): readonly PeerName[];
   /** Returns the ID of the admitted connection to a neighbour. */
   connectionTo(peer: PeerName): number | undefined;
@@ -240,8 +243,8 @@ export class Gossip {
       return;
     }
     if (channel === DIGESTS_CHANNEL) {
-      // Digests are only valid between neighbours. A relayed digest would be mistaken for the
-      // relay's own.
+      // Only accept digest messages directly from a neighbour. A relayed digest would be mistaken
+      // for a digest of the relay's state.
       if (message.kind === 'gossip') this.#handleDigests(connId, payload, nowMs);
     } else if (message.kind === 'unicast') {
       this.#handleUnicast(connId, channel, source, message.destination, payload, nowMs);
@@ -269,7 +272,8 @@ export class Gossip {
         this.#counters['gossip-sent']++;
         return message;
       }
-      // Drop the oversized message. Sending it would close this session and every reconnection.
+      // Drop the oversized message. Sending it would close this session, and would do so again
+      // after every reconnect.
       this.#counters['gossip-too-large']++;
     }
   }
@@ -421,14 +425,14 @@ export class Gossip {
   }
 
   /**
-   * Returns the registered channel or a surrogate, or undefined if the surrogate limit has been
-   * reached.
+   * Returns the registered channel with this name, or else a relay-only (surrogate) channel.
+   * Returns undefined if there are too many relay-only channels.
    */
   #channel(name: string, nowMs: number): PartialGossipChannel | undefined {
     const channel = this.#channels.get(name);
     if (channel !== undefined) return channel;
     if (this.#surrogates.size >= MAX_SURROGATE_CHANNELS && !this.#surrogates.has(name)) {
-      // Evict idle surrogates, whose duplicate detection state has expired anyway.
+      // Evict idle relay-only channels, whose duplicate detection state has already expired.
       for (const { name: other, usedMs } of this.#surrogates.values()) {
         if (nowMs - usedMs > SURROGATE_DEDUP_WINDOW_MS) this.#surrogates.delete(other);
       }

@@ -12,8 +12,8 @@ import type { PartialGossipChannel } from '../gossip-channel.js';
  */
 export const LARGE_MESSAGE_BYTES = 64 * 1024;
 /**
- * Total queue limit. When it is exceeded, the neighbour with the largest queue loses its newest
- * message, which periodic gossip will resend.
+ * Maximum total size of all queued messages. If it is exceeded, the newest message in the largest
+ * queue is dropped. Periodic gossip resends that data later.
  */
 const MAX_LARGE_BYTES = 64 * 1024 * 1024;
 

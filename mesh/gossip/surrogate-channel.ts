@@ -9,8 +9,8 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { GossipData, PartialGossipChannel } from '../gossip-channel.js';
 
 /**
- * How long a payload's hash is remembered. Complete states repeat every 30 s and must be relayed
- * again.
+ * How long a payload's hash is remembered for duplicate detection. Peers resend their complete
+ * state every 30 s, and those repeats must be relayed.
  */
 export const SURROGATE_DEDUP_WINDOW_MS = 30_000;
 /** Maximum number of payload hashes remembered. The oldest are evicted first. */
@@ -60,9 +60,12 @@ export class SurrogateData implements GossipData {
 
 export class SurrogateChannel implements PartialGossipChannel {
   readonly name: string;
-  /** When the last message for this channel arrived. */
+  /** The time at which the last message for this channel arrived. */
   usedMs = 0;
-  /** When each payload hash was first seen, oldest first. BOUNDED by MAX_REMEMBERED. */
+  /**
+   * The time at which each payload hash was first seen, oldest first. BOUNDED by
+   * MAX_SEEN_PAYLOAD_HASHES.
+   */
   readonly #remembered = new Map<string, number>();
 
   constructor(name: string) {

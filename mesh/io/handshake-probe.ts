@@ -79,8 +79,8 @@ export function probeHandshake(
       socket.destroySoon();
       resolve(answer);
     };
-    // With `--max-protocol-version 2`, both ends may wait for the other's password proof. The
-    // router has responded and has not refused us, so treat that as accepted.
+    // With `--max-protocol-version 2`, both ends may wait for the other's password proof until the
+    // timeout. Treat that as success, because the router responded and did not refuse the probe.
     const giveUp = (): void => end({ type: handshake.version === null ? 'silent' : 'accepted' });
     const timer = setTimeout(giveUp, LIMIT_MS);
     socket.once('connect', () => {
@@ -101,7 +101,8 @@ export function probeHandshake(
         end(reason === null ? { type: 'accepted' } : { type: 'refused', reason });
       } catch (error) {
         flush();
-        // A different service may be listening on this port.
+        // A `not-weave` error is not a refusal: it means that a different service is listening on
+        // this port.
         const isRefusal = error instanceof ProtocolError && error.code !== 'not-weave';
         end(isRefusal ? { type: 'refused', reason: error.message } : { type: 'silent' });
       }

@@ -149,8 +149,8 @@ export class LanSockets {
   }
 
   /**
-   * Returns the usable local addresses. IPv6 comes first, because peers dial the first address they
-   * hear from.
+   * Returns the usable local addresses. IPv6 addresses come first, because peers dial the source of
+   * the first announcement that they receive.
    */
   #localAddresses(): LocalIpv6Address[] {
     return interfaceAddresses().filter(({ device }) => !this.#deps.isExcluded(device));

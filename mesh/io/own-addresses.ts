@@ -12,7 +12,10 @@ import {
 } from '../../core/stable-ipv6.js';
 import { sourceAddress } from '../../sys/udp/udp-pair.js';
 
-/** Documentation addresses, used to look up the source address of the default route. */
+/**
+ * Addresses from the documentation ranges (RFC 5737, RFC 3849), which are used to look up the
+ * source address of the default route.
+ */
 const DEFAULT_ROUTE_PROBES = ['192.0.2.1', '2001:db8::1'].map(parseIp);
 
 /**
@@ -25,7 +28,7 @@ export function interfaceAddresses(): LocalIpv6Address[] {
       .filter(({ family, internal }) => family === 'IPv4' && !internal)
       .map(({ address }): LocalIpv6Address => ({ ip: parseIp(address), device })),
   );
-  // This file does not exist if IPv6 is disabled.
+  // The kernel's list of IPv6 addresses does not exist if IPv6 is disabled.
   const hasIpv6 = existsSync(IPV6_ADDRESSES_FILE);
   const ipv6 = hasIpv6 ? readFileSync(IPV6_ADDRESSES_FILE, 'utf8') : '';
   return [...stableIpv6Addresses(ipv6), ...ipv4];

@@ -51,13 +51,15 @@ async function lookUp(host: string): Promise<readonly string[]> {
   const text = readIfFile(HOSTS_FILE) ?? '';
   const lines = text.includes(name) ? text.split('\n').filter((one) => one.includes(name)) : [];
   const named = lines.filter((line) => parseHostsLineNames(line).includes(name));
-  const ours = managedHostsLines(named.join('\n')).map(addressIn);
-  const given = named.map(addressIn).filter((address) => !ours.includes(address));
+  const overlayAddresses = managedHostsLines(named.join('\n')).map(addressIn);
+  const given = named.map(addressIn).filter((address) => !overlayAddresses.includes(address));
   const directly = async () => (given.length > 0 ? given : await queryNameServers(host));
-  if (ours.length > 0) {
+  if (overlayAddresses.length > 0) {
     // Bypass getaddrinfo, which would return the overlay address that this router added to
     // /etc/hosts.
-    const outside = (await directly().catch(() => [])).filter((one) => !ours.includes(one));
+    const outside = (await directly().catch(() => [])).filter(
+      (one) => !overlayAddresses.includes(one),
+    );
     if (outside.length > 0) return outside;
     throw new Error(
       "the name only resolves to an overlay address; use the host's underlay address instead",
@@ -71,8 +73,8 @@ async function lookUp(host: string): Promise<readonly string[]> {
 const addressIn = (line: string): string => line.trim().split(/\s/)[0] ?? '';
 
 /**
- * Queries the DNS servers directly. getaddrinfo occupies one of two threads per lookup, so
- * unanswered names block all other lookups.
+ * Queries the DNS servers directly, bypassing getaddrinfo. Node.js runs only two getaddrinfo calls
+ * at a time, so two unanswered lookups would block all others.
  * Source: resolv.conf(5).
  */
 async function queryNameServers(host: string): Promise<string[]> {

@@ -25,7 +25,7 @@ export interface MeshRunnerDeps {
   readonly tcp: TcpTransport;
   readonly clock: Clock;
   readonly log: Logger;
-  /** Called after the mesh has stopped because another host keeps this router's peer name. */
+  /** Called after the mesh has stopped because this router lost its peer name to another host. */
   readonly onNameLost: (holder: PeerNameOwner) => void;
   readonly onMembersChanged: () => void;
   /** Called when the configured peers or known neighbours change and should be persisted. */
@@ -233,7 +233,8 @@ export class MeshRunner {
       close: () => tcp.close(connId, true),
     });
     this.#joinClients.set(connId, client);
-    // The mesh closes its session, but #perform keeps the socket open for the join protocol.
+    // The mesh discards its session for this connection, but `#perform` keeps the socket open for
+    // the join protocol.
     this.#run(() => mesh.handleJoinClient(connId, clock.nowMs()));
     return client;
   }

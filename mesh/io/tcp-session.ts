@@ -8,14 +8,18 @@ import { WeaveError } from '../../core/errors.js';
 import { readTcpAckState, unacknowledgedBytes } from '../../sys/tcp-queue.js';
 
 /**
- * Maximum size of one socket write. This is small enough for a slow peer to show progress in time.
+ * Maximum size of one socket write. Small writes complete often enough to show that a slow peer is
+ * still reading.
  */
 const SLICE_BYTES = 64 * 1024;
 /** How long one peer's input may be processed before yielding to the event loop. */
 const TIME_SLICE_MS = 5;
 /** Number of bytes processed between checks of the time budget. */
 const PIECE_BYTES = 4096;
-/** Write queue limit, with room for the largest message plus messages that ignore backpressure. */
+/**
+ * Maximum size of the write queue. It has room for the largest message plus the messages that are
+ * sent regardless of backpressure.
+ */
 export const MAX_PENDING_BYTES = 32 * 1024 * 1024;
 /** A blocked socket that accepts no data for this long is closed. */
 export const WRITE_STALL_MS = 60_000;

@@ -30,7 +30,7 @@ import { TcpSession, WRITE_STALL_MS } from './tcp-session.js';
 const KEEPALIVE_MS = 60_000;
 /** TCP connect timeout. The kernel sends four SYNs within this time. */
 export const CONNECT_TIMEOUT_MS = 10_000;
-/** Interval between checks that a probed peer has acknowledged our data. */
+/** Interval between checks for whether a probed peer has acknowledged the outstanding data. */
 const PROBE_MS = 1_500;
 const PROBES = 8;
 /** The listen(2) backlog. */
@@ -134,8 +134,8 @@ export class TcpTransport {
         server.listen({ host: ip, port, ipv6Only: isIpv6(ip), backlog: BACKLOG }, resolve);
       });
     } catch (error) {
-      // IPv6 is unavailable, for example because of `ipv6.disable=1`. The data plane logs this
-      // once.
+      // Skip the IPv6 listener if IPv6 is unavailable, for example because of `ipv6.disable=1`. The
+      // data plane already logs that condition.
       if (ip === ANY[1] && NO_IPV6.has(errorCode(error))) return;
       throw listenFailure(error as Error, ANY.includes(ip) ? '' : ip, port);
     }

@@ -61,16 +61,21 @@ export function decodeAnnouncement(bytes: Uint8Array, key: Uint8Array): LanAnnou
     throw malformed(`announcement is ${bytes.length} bytes long, expected ${ANNOUNCEMENT_BYTES}`);
   }
   const reader = new ByteReader(bytes);
-  if (reader.u32be() !== MAGIC) throw malformed('wrong magic number');
+  if (reader.u32be() !== MAGIC)
+    throw malformed('the LAN discovery announcement has the wrong magic number');
   const version = reader.u8();
-  if (version !== VERSION) throw malformed(`unknown version ${version}`);
+  if (version !== VERSION)
+    throw malformed(`the LAN discovery announcement has unknown version ${version}`);
   reader.u8();
   const port = reader.u16be();
   const name = reader.u48be() as PeerName;
   const atMs = Number(reader.u64be());
   const mac = macOf(bytes.subarray(0, ANNOUNCEMENT_BYTES - MAC_BYTES), key);
   if (!timingSafeEqual(mac, bytes.subarray(ANNOUNCEMENT_BYTES - MAC_BYTES))) {
-    throw new WeaveError('announcement-password', 'the sender has a different password');
+    throw new WeaveError(
+      'announcement-password',
+      'the sender of the LAN discovery announcement has a different network password',
+    );
   }
   if (port === 0) throw malformed('port 0');
   return { name, port, atMs };

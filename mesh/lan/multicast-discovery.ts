@@ -31,7 +31,8 @@ export type LanAction =
   | { readonly type: 'forget'; readonly text: string };
 
 /**
- * Prefix that marks discovered targets. Host names cannot contain a space, so it is unambiguous.
+ * Prefix that identifies dial targets found by LAN discovery. It cannot clash with a host name,
+ * because it contains a space.
  */
 const PREFIX = 'lan ';
 const INTERVAL_MS = 10_000;
@@ -44,8 +45,8 @@ const FIRST_COUNT = 3;
 /** How long a silent neighbour is remembered. This tolerates three lost announcements in a row. */
 const EXPIRY_MS = 3.5 * INTERVAL_MS;
 /**
- * How long copies of an announcement are accepted from additional addresses before they count as
- * replays.
+ * How long copies of one announcement are accepted from the sender's other addresses. Later copies
+ * are treated as replays.
  */
 const SAME_WITHIN_MS = 1_000;
 /** Maximum number of neighbours remembered. On a larger network, gossip finds the rest. */
@@ -74,7 +75,7 @@ export const isLanTarget = (text: string): boolean => text.startsWith(PREFIX);
 export class MulticastDiscovery {
   readonly #options: LanOptions;
   readonly #deps: LanDeps;
-  /** BOUNDED by MAX_NEIGHBOURS. */
+  /** Discovered routers by peer name. BOUNDED by MAX_NEIGHBOURS. */
   readonly #neighbours = new Map<PeerName, Neighbour>();
   #actions: LanAction[] = [];
   #announced = 0;
@@ -161,10 +162,10 @@ export class MulticastDiscovery {
     if (neighbour.text !== null && neighbour.text !== text) this.#forget(neighbour);
     if (text === null || (neighbour.text === text && !isAdditionalAddress)) return;
     neighbour.text = text;
-    // If the target has no explicit port, an inbound connection from that host also satisfies the
-    // dialer.
-    const ownPort = port === this.#options.port;
-    this.#actions.push({ type: 'connect', item: { text, ips, port: ownPort ? null : port } });
+    // Omit the port if it equals the local port. The dialer then treats an inbound connection from
+    // that host as sufficient.
+    const isLocalPort = port === this.#options.port;
+    this.#actions.push({ type: 'connect', item: { text, ips, port: isLocalPort ? null : port } });
   }
 
   pollAction(): LanAction | null {

@@ -1,42 +1,51 @@
-/** Whose key counts, where several members have one name. */
+/** Decides which key is trusted when several members claim the same peer name. */
 import type { PeerName } from '../../core/peer-name.js';
 import type { Card } from './card.js';
 
 export interface ChosenKeys {
-  /** Whose key counts. */
+  /** The trusted identity for each peer name. */
   readonly byName: Map<PeerName, Card>;
-  /** The keys that count although another one for their name has a higher turn. */
+  /**
+   * Identities that are still trusted although another key for the same name has a higher
+   * generation.
+   */
   readonly challenged: readonly Card[];
-  /** The highest turn of another key for our own name; -1: there is none. */
+  /**
+   * The highest generation of any other key that claims the local peer name, or -1 if there is
+   * none.
+   */
   readonly rivalTurn: number;
 }
 
 /**
- * For each name the key with the highest turn, or the one that has counted until now: of the two
- * the one that we have known for longer. So a host that was installed again is believed, but no
- * member takes the name of a host that is there, whatever turn it claims.
- * @param members by id. @param holders whose key has counted until now
+ * Selects the trusted key for each peer name. The candidates are the key with the highest
+ * generation and the currently trusted key, and the candidate that this host learned first wins. A
+ * reinstalled host is therefore accepted eventually, but no member can take the name of a running
+ * host by claiming a high generation.
+ * @param members All member identities by host ID, in the order in which they were learned.
+ * @param currentKeys The currently trusted identity for each peer name.
  */
 export function chooseKeys(
   members: ReadonlyMap<string, Card>,
   self: Card,
-  holders: ReadonlyMap<PeerName, Card>,
+  currentKeys: ReadonlyMap<PeerName, Card>,
 ): ChosenKeys {
   const highest = new Map<PeerName, Card>();
   let rivalTurn = -1;
-  for (const card of members.values()) {
-    const other = highest.get(card.name);
-    if (other === undefined || card.turn > other.turn) highest.set(card.name, card);
-    const isRival = card.name === self.name && card.id !== self.id;
-    if (isRival) rivalTurn = Math.max(rivalTurn, card.turn);
+  for (const identity of members.values()) {
+    const other = highest.get(identity.name);
+    if (other === undefined || identity.turn > other.turn) highest.set(identity.name, identity);
+    const isRival = identity.name === self.name && identity.id !== self.id;
+    if (isRival) rivalTurn = Math.max(rivalTurn, identity.turn);
   }
   const byName = new Map<PeerName, Card>();
-  const own = members.get(self.id);
-  if (own !== undefined) byName.set(own.name, own);
-  for (const card of members.values()) {
-    const isHolder = holders.get(card.name)?.id === card.id;
-    if (byName.has(card.name) || !(isHolder || highest.get(card.name) === card)) continue;
-    byName.set(card.name, card);
+  const localIdentity = members.get(self.id);
+  if (localIdentity !== undefined) byName.set(localIdentity.name, localIdentity);
+  for (const identity of members.values()) {
+    const isCurrentKey = currentKeys.get(identity.name)?.id === identity.id;
+    if (byName.has(identity.name) || !(isCurrentKey || highest.get(identity.name) === identity))
+      continue;
+    byName.set(identity.name, identity);
   }
   const isOutranked = ({ name, turn }: Card): boolean => (highest.get(name)?.turn ?? 0) > turn;
   return { byName, challenged: [...byName.values()].filter(isOutranked), rivalTurn };

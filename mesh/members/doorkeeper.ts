@@ -1,19 +1,26 @@
 /**
- * What the handshake needs to know of a network with a password. It only proves the door, which
- * removed hosts know as well, and the key of each host. Who is a member is decided afterwards.
+ * The credentials that the handshake uses in a network with a password. The handshake only proves
+ * each host's key and knowledge of the pre-shared key (PSK), which removed hosts still have.
+ * Membership is checked after the handshake.
  */
 import type { HostKey } from '../../core/crypto/host-key.js';
 import type { NetworkPassword } from '../../core/crypto/network-password.js';
 
 export interface HandshakeCredentials {
   readonly hostKey: HostKey;
-  /** 16 bytes. Secret. */
+  /** The 16-byte pre-shared key. It must be kept secret. */
   readonly door: Uint8Array;
-  /** The newest password as text: originals know no door. Secret. */
+  /**
+   * Returns the current network password as text, for legacy peers, which do not use the PSK. It
+   * must be kept secret.
+   */
   passwordForOriginals(): Uint8Array;
 }
 
-/** For calls that only need to know the password, whoever is a member. */
+/**
+ * Builds credentials for connections that only prove the network password and skip the membership
+ * check.
+ */
 export const handshakeCredentialsFor = (
   hostKey: HostKey,
   { psk: door, text }: NetworkPassword,

@@ -1,13 +1,19 @@
-/** The keys of the members, for the parts that sign, check or seal. */
+/** Provides the members' keys to the components that sign, verify or encrypt messages. */
 import type { HostKey, isSignedBy } from '../../core/crypto/host-key.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 export interface KeyBook {
-  /** Our own. */
+  /** The local host's key pair. */
   readonly hostKey: HostKey;
-  /** 64 bytes; null: an original, or a host whose card hasn't arrived yet. */
+  /**
+   * Returns a peer's 64-byte public key, or null for a legacy peer or a peer whose identity has not
+   * arrived yet.
+   */
   keyOf(name: PeerName): Uint8Array | null;
 }
 
-/** Replaced in simulations, in which hundreds of hosts check the same signatures. */
+/**
+ * Verifies a signature. Simulations substitute a faster function, because hundreds of hosts verify
+ * the same signatures.
+ */
 export type SignatureCheck = typeof isSignedBy;

@@ -1,19 +1,22 @@
 /**
- * Keeps the lists of members of neighbours in step, and decides which peers may have a session. A
- * state machine: its owner passes messages and time in, and calls `settle` after each input.
+ * Synchronises membership state between neighbours, and decides which peers may have a session.
+ * This is a sans-IO state machine: the owner passes in messages and the time, and calls `settle`
+ * after each input. A connection has two phases.
  *
- *   meeting   Each end says who it is and what it knows. An end that accepts the other one tells it
- *             what it lacks; once it has heard the same from it, the session begins.
+ * Admission: each side sends an `ask` message with its identity and a summary of its state. A side
+ * that accepts the peer replies with a `tell` message, which contains the records that the peer
+ * lacks. The session starts once a side has both sent and received a `tell`.
  *
- *                 ask ──><── ask    tell ──><── tell
+ *     ask ──><── ask    tell ──><── tell
  *
- *             A host that was off for long refuses members that it doesn't know yet. It still reads
- *             what they tell, and accepts them if they are listed there.
- *             If both follow different rosters, they first tell each other who follows theirs.
- *   member    A host announces changes by a digest, and which roster it follows. Neighbours with
- *             another digest ask.
+ * A host that was offline for a long time refuses members that it does not know yet. It still
+ * processes their `tell` messages, and accepts them if those contain a list that includes them. If
+ * the two sides use different membership lists, they first exchange the votes for their lists.
  *
- * A roster contains the password. So it is told to members only, and never passes a relay.
+ * Established: a host announces changes by sending a digest and its vote. Neighbours whose digest
+ * differs request the changes.
+ *
+ * A membership list contains the network password, so it is sent only to members and never relayed.
  */
 import { toHex } from '../../core/bytes.js';
 import type { Timeout } from '../../core/clock.js';
@@ -36,105 +39,123 @@ import {
   type Tell,
 } from './messages.js';
 
-const MEETING_MS = 5_000;
-/** For an answer; then another neighbour is asked. */
-const ANSWER_MS = 1_000;
-/** Until a neighbour is asked again that had nothing new, or gave no answer. */
+const ADMISSION_TIMEOUT_MS = 5_000;
+/** How long to wait for a response before querying another neighbour. */
+const RESPONSE_TIMEOUT_MS = 1_000;
+/**
+ * How long to wait before querying a neighbour again after it had nothing new or did not respond.
+ */
 const RETRY_MS = 30_000;
-/** Between two digests, while much changes. */
+/** Minimum interval between two digest announcements. */
 const DIGEST_PAUSE_MS = 200;
-/** The first member by name puts newcomers on the list. */
-const LIST_MS = 3600_000;
-/** Questions to one neighbour, and answers for it. */
-const PACE = { capacity: 20, refillMs: 50 };
-/** Between two turns that we take, because another member has a card with our name. */
-const TURN_PAUSE_MS = 2_000;
-/** By then a host has taken its next turn, if it is there, and everybody knows. */
-const DEFENCE_MS = 5_000;
+/**
+ * How often the reachable member with the lowest peer name adds recently joined hosts to the
+ * membership list.
+ */
+const LIST_UPDATE_INTERVAL_MS = 3600_000;
+/** Per-neighbour rate limit, applied separately to requests and responses. */
+const RATE_LIMIT = { capacity: 20, refillMs: 50 };
+/**
+ * Minimum interval between increments of the local key generation while another key claims the
+ * local peer name.
+ */
+const GENERATION_INTERVAL_MS = 2_000;
+/** How long a host has to defend its name by announcing a higher key generation. */
+const NAME_DEFENCE_TIMEOUT_MS = 5_000;
 
-/** Key in the feature map: the digest of what the host knew of members when the call began. */
+/** The handshake feature that carries the digest of the sender's membership state. */
 export const MEMBERS_FEATURE = 'Members';
 
-/** Why there is no session. `silent`: the other end didn't answer in time. */
+/** The reason why a session was refused. `silent` means that the peer did not respond in time. */
 export interface Rejection {
   readonly reason: Refusal | 'silent';
-  /** The other end refuses us. */
+  /** Whether the remote peer, rather than the local host, caused the rejection. */
   readonly byPeer: boolean;
 }
 
 export interface MembersExchangeDeps {
   readonly members: Members;
   readonly send: (connId: number, payload: Uint8Array) => void;
-  /** After a meeting, and when a neighbour is no longer a member. @param rejection null: go on */
+  /**
+   * Called when the admission exchange ends, and when a neighbour stops being a member.
+   * @param rejection The reason for refusing the session, or null if the session may start.
+   */
   readonly onDecided: (connId: number, rejection: Rejection | null, nowMs: number) => void;
-  /** `members` has changed. */
+  /** Called after the membership state has changed. */
   readonly onChanged: (nowMs: number) => void;
   readonly isReachable: (name: PeerName) => boolean;
 }
 
 interface Neighbour {
   readonly connId: number;
-  /** Name and key have been proved. */
+  /** The neighbour's member record. The handshake has authenticated its name and key. */
   self: HostRecord;
-  /** null: it is over. */
-  meeting: Meeting | null;
-  /** What it knows, and what it was told that we know. */
+  /** The state of the admission exchange, or null once the session has started. */
+  admission: AdmissionExchange | null;
+  /** The digest of the neighbour's membership state. */
   digest: string;
-  toldDigest: string;
-  /** Version of our vote that it was told. */
-  toldVote: number;
-  /** When it was last asked, and the digest for which it had nothing more to tell. */
+  sentDigest: string;
+  /** The version of the local vote that was last sent to the neighbour. */
+  sentVoteVersion: number;
+  /** The time at which the last request was sent to the neighbour. */
   askedMs: number;
   settledDigest: string;
-  /** Where its last answer has ended, see `Ask.after`. */
+  /** The cursor at which the neighbour's last response ended (see `Ask.after`). */
   after: number;
-  readonly questions: TokenBucket;
-  readonly answers: TokenBucket;
+  readonly requests: TokenBucket;
+  readonly responses: TokenBucket;
 }
 
-interface Meeting {
-  /** Infinity: it has gone well, and the session may begin. */
+interface AdmissionExchange {
+  /** The deadline for the admission exchange, or Infinity once the exchange has succeeded. */
   endMs: number;
   ask: Ask | null;
-  hasTold: boolean;
-  hasHeard: boolean;
-  /** The other end has refused us, before it heard what we know. */
+  hasResponded: boolean;
+  hasReceivedResponse: boolean;
+  /** Whether the peer has already refused this host once, before it received the local state. */
   isRefused: boolean;
 }
 
 export class MembersExchange {
   readonly #deps: MembersExchangeDeps;
-  /** BOUNDED by the sessions. */
+  /** Neighbours by connection ID. BOUNDED by the number of sessions. */
   readonly #neighbours = new Map<number, Neighbour>();
   #hasChanged = false;
-  /** There was input since the last `settle`. */
+  /** Whether there has been any input since the last call to `settle`. */
   #isDue = false;
-  /** Whose answer is awaited. */
+  /** The neighbour whose response is pending, or null if there is none. */
   #asked: Neighbour | null = null;
   #digestAtMs = Number.POSITIVE_INFINITY;
   #lastDigestMs = Number.NEGATIVE_INFINITY;
   #listAtMs = Number.NEGATIVE_INFINITY;
-  /** When we take our next turn; Infinity: nobody else claims our name. */
+  /**
+   * The time at which to increment the local key generation, or Infinity if no other key claims the
+   * local peer name.
+   */
   #claimAtMs = Number.POSITIVE_INFINITY;
   #isNameDisputed = false;
-  /** Keys that another one may replace, and when. BOUNDED by the members. */
-  #challenges = new Map<PeerName, { readonly holder: Card; readonly endMs: number }>();
+  /**
+   * Trusted keys that a higher key generation has challenged, each with the time at which it loses
+   * its name. BOUNDED by the number of members.
+   */
+  #challenges = new Map<PeerName, { readonly trusted: Card; readonly endMs: number }>();
   #nextMs = Number.POSITIVE_INFINITY;
 
   constructor(deps: MembersExchangeDeps) {
     this.#deps = deps;
   }
 
-  /** `members` has changed. */
+  /** Records that the membership state has changed. */
   noteChanged(): void {
     this.#hasChanged = true;
     this.#isDue = true;
   }
 
   /**
-   * The other end of a new session has proved its key.
-   * @param digests what each end has announced in the handshake; both ends compare the same two
-   * @returns whether both know the same, so the session may begin. Otherwise `onDecided` follows.
+   * Starts the admission exchange with a peer whose key the handshake has authenticated. Returns
+   * true if the peer is a member and both sides have the same state, so that the session can start
+   * immediately. Otherwise, `onDecided` reports the result later.
+   * @param digests The digests that the two sides announced in the handshake.
    */
   meet(
     connId: number,
@@ -147,21 +168,21 @@ export class MembersExchange {
     const neighbour: Neighbour = {
       connId,
       self: { card, mark: '', vote: null },
-      meeting: {
-        endMs: isEqual ? Number.POSITIVE_INFINITY : nowMs + MEETING_MS,
+      admission: {
+        endMs: isEqual ? Number.POSITIVE_INFINITY : nowMs + ADMISSION_TIMEOUT_MS,
         ask: null,
-        hasTold: false,
-        hasHeard: false,
+        hasResponded: false,
+        hasReceivedResponse: false,
         isRefused: false,
       },
       digest: digests.theirs,
-      toldDigest: digests.own,
+      sentDigest: digests.own,
       askedMs: nowMs,
       settledDigest: '',
       after: 0,
-      toldVote: 0,
-      questions: new TokenBucket(PACE, nowMs),
-      answers: new TokenBucket(PACE, nowMs),
+      sentVoteVersion: 0,
+      requests: new TokenBucket(RATE_LIMIT, nowMs),
+      responses: new TokenBucket(RATE_LIMIT, nowMs),
     };
     this.#neighbours.set(connId, neighbour);
     this.#isDue = true;
@@ -169,14 +190,14 @@ export class MembersExchange {
     return isEqual;
   }
 
-  /** The session begins, so the neighbour is a member from now on. */
+  /** Records that the session has started, and registers the neighbour as a member. */
   welcome(connId: number, nowMs: number): void {
     const neighbour = this.#neighbours.get(connId);
     if (neighbour === undefined) return;
-    neighbour.meeting = null;
+    neighbour.admission = null;
     this.#deps.members.welcome(neighbour.self);
-    // We may have learnt something during the handshake.
-    if (neighbour.toldDigest !== toHex(this.#deps.members.digest())) {
+    // The local membership state may have changed during the handshake.
+    if (neighbour.sentDigest !== toHex(this.#deps.members.digest())) {
       this.#digestAtMs = Math.min(this.#digestAtMs, nowMs + DIGEST_PAUSE_MS);
     }
     this.#isDue = true;
@@ -188,86 +209,118 @@ export class MembersExchange {
     this.#neighbours.delete(connId);
   }
 
-  /** @throws {DecodeError} the session must end */
+  /**
+   * Handles a membership message from a neighbour.
+   * @throws {DecodeError} If the message is invalid. The caller must then close the session.
+   */
   handleMessage(connId: number, payload: Uint8Array, nowMs: number): void {
     const neighbour = this.#neighbours.get(connId);
     if (neighbour === undefined || isUnknownMessage(payload)) return;
     this.#isDue = true;
     const message = decodeMessage(payload);
-    const { meeting } = neighbour;
-    if (meeting === null) this.#handleNews(neighbour, message, nowMs);
-    else this.#handleMeeting(neighbour, meeting, message, nowMs);
+    const { admission } = neighbour;
+    if (admission === null) this.#handleEstablished(neighbour, message, nowMs);
+    else this.#handleAdmission(neighbour, admission, message, nowMs);
   }
 
-  /** Sends what is due. To be called after each input, and when `nextTimeout` says so. */
+  /**
+   * Sends any messages that are due. Call it after each input and at the time that `nextTimeout`
+   * returns.
+   */
   settle(nowMs: number): void {
     if (!this.#isDue && nowMs < this.#nextMs) return;
     this.#isDue = false;
-    for (const { connId, meeting } of [...this.#neighbours.values()]) {
-      if (meeting === null || nowMs < meeting.endMs) continue;
+    for (const { connId, admission } of [...this.#neighbours.values()]) {
+      if (admission === null || nowMs < admission.endMs) continue;
       this.#deps.onDecided(connId, { reason: 'silent', byPeer: true }, nowMs);
     }
     if (nowMs >= this.#listAtMs) {
-      this.#listAtMs = nowMs + LIST_MS;
-      if (this.#isFirst()) this.#deps.members.listNewcomers();
+      this.#listAtMs = nowMs + LIST_UPDATE_INTERVAL_MS;
+      if (this.#hasLowestName()) this.#deps.members.listRecentJoiners();
     }
-    this.#review(nowMs);
+    this.#closeNonMemberSessions(nowMs);
     const { members } = this.#deps;
     if (members.isChallenged) this.#keepName(nowMs);
     else this.#claimAtMs = Number.POSITIVE_INFINITY;
-    this.#judgeChallenges(nowMs);
+    this.#expireChallenges(nowMs);
     if (this.#hasChanged) this.#handleChanged(nowMs);
     if (nowMs >= this.#digestAtMs) this.#sendDigests(nowMs);
     this.#askNext(nowMs);
     const challengeMs = [...this.#challenges.values()].map(({ endMs }) => endMs);
-    const ownMs = Math.min(this.#digestAtMs, this.#listAtMs, this.#claimAtMs, ...challengeMs);
-    this.#nextMs = Math.min(ownMs, this.#nextMeetingOrQuestionMs(nowMs));
+    const timerMs = Math.min(this.#digestAtMs, this.#listAtMs, this.#claimAtMs, ...challengeMs);
+    this.#nextMs = Math.min(timerMs, this.#nextAdmissionOrRequestMs(nowMs));
   }
 
   nextTimeout(): Timeout | null {
     return this.#nextMs === Number.POSITIVE_INFINITY
       ? null
-      : { atMs: this.#nextMs, reason: 'news of members' };
+      : { atMs: this.#nextMs, reason: 'membership exchange' };
   }
 
-  #handleMeeting(from: Neighbour, meeting: Meeting, message: MembersMessage, nowMs: number): void {
-    if (message.kind === 'ask' && meeting.ask === null) {
-      // Name and key are those that it has proved.
+  #handleAdmission(
+    from: Neighbour,
+    admission: AdmissionExchange,
+    message: MembersMessage,
+    nowMs: number,
+  ): void {
+    if (message.kind === 'ask' && admission.ask === null) {
+      // Keep the name and key that the handshake authenticated, and ignore those in the message.
       const { card, mark, vote } = message.self;
       from.self = { card: { ...from.self.card, turn: card.turn }, mark, vote };
       from.digest = message.digest;
-      meeting.ask = message;
-    } else if (meeting.ask === null || message.kind === 'ask' || message.kind === 'digest') {
-      throw new DecodeError('members-message', `unexpected message in a meeting: ${message.kind}`);
+      admission.ask = message;
+    } else if (admission.ask === null || message.kind === 'ask' || message.kind === 'digest') {
+      throw new DecodeError(
+        'members-message',
+        `unexpected '${message.kind}' message during the membership check`,
+      );
     } else if (message.kind === 'tell') {
-      if (meeting.hasHeard) throw new DecodeError('members-message', 'told twice in a meeting');
-      meeting.hasHeard = true;
+      if (admission.hasReceivedResponse)
+        throw new DecodeError(
+          'members-message',
+          'the peer sent a duplicate response during the membership check',
+        );
+      admission.hasReceivedResponse = true;
       this.#learn(message, from);
     }
 
     const theirs = message.kind === 'refuse' ? message.reason : null;
     const refusal = this.#deps.members.refusalOf(from.self);
-    if (refusal === null) this.#accept(from, meeting, theirs, nowMs);
-    else this.#refuse(from, refusal, { theirs, isLast: meeting.hasHeard }, nowMs);
+    if (refusal === null) this.#accept(from, admission, theirs, nowMs);
+    else this.#refuse(from, refusal, { theirs, isLast: admission.hasReceivedResponse }, nowMs);
   }
 
-  /** @param theirs the peer has just refused us */
-  #accept(from: Neighbour, meeting: Meeting, theirs: Refusal | null, nowMs: number): void {
+  /**
+   * Continues the admission exchange with a peer that this host accepts.
+   * @param theirs The reason that the peer gave if it has just refused this host, otherwise null.
+   */
+  #accept(
+    from: Neighbour,
+    admission: AdmissionExchange,
+    theirs: Refusal | null,
+    nowMs: number,
+  ): void {
     const { onDecided } = this.#deps;
-    if (!meeting.hasTold && meeting.ask !== null) this.#send(from, this.#answer(meeting.ask, from));
-    meeting.hasTold = true;
-    if (meeting.hasHeard) {
-      meeting.endMs = Number.POSITIVE_INFINITY;
+    if (!admission.hasResponded && admission.ask !== null)
+      this.#send(from, this.#buildResponse(admission.ask, from));
+    admission.hasResponded = true;
+    if (admission.hasReceivedResponse) {
+      admission.endMs = Number.POSITIVE_INFINITY;
       onDecided(from.connId, null, nowMs);
     } else if (theirs !== null) {
-      // What we tell it may change its mind. If not, it refuses once more.
-      const isFinal = meeting.isRefused;
-      meeting.isRefused = true;
+      // The peer may accept this host after it has processed the response. Only a second refusal is
+      // final.
+      const isFinal = admission.isRefused;
+      admission.isRefused = true;
       if (isFinal) onDecided(from.connId, { reason: theirs, byPeer: true }, nowMs);
     }
   }
 
-  /** @param context.isLast the peer has told us all it knows, and is still no member */
+  /**
+   * Continues the admission exchange with a peer that this host refuses.
+   * @param context.isLast Whether the peer has already sent all its state and is still not a
+   *   member.
+   */
   #refuse(
     from: Neighbour,
     refusal: Refusal,
@@ -276,9 +329,9 @@ export class MembersExchange {
   ): void {
     if (theirs === null) this.#send(from, { kind: 'refuse', reason: refusal });
     if (theirs === null && !isLast) return;
-    // Of two ends that refuse each other, the one that was removed or has the older password
-    // hears so.
-    const isOutdated = this.#deps.members.isOutdated(from.meeting?.ask?.roster ?? '');
+    // If both sides refuse each other, report the rejection against the side that was removed or
+    // has the older network password.
+    const isOutdated = this.#deps.members.isOutdated(from.admission?.ask?.roster ?? '');
     const rejection =
       theirs === null || refusal === 'removed' || (isOutdated && theirs !== 'removed')
         ? { reason: refusal, byPeer: false }
@@ -286,7 +339,7 @@ export class MembersExchange {
     this.#deps.onDecided(from.connId, rejection, nowMs);
   }
 
-  #handleNews(from: Neighbour, message: MembersMessage, nowMs: number): void {
+  #handleEstablished(from: Neighbour, message: MembersMessage, nowMs: number): void {
     const { members, onDecided } = this.#deps;
     switch (message.kind) {
       case 'digest':
@@ -298,9 +351,10 @@ export class MembersExchange {
       case 'ask':
         from.digest = message.digest;
         from.self = { ...from.self, vote: message.self.vote };
-        // A host that was removed just now doesn't hear of it by the new roster.
-        if (members.refusalOf(from.self) !== null || !from.answers.tryTake(nowMs)) return;
-        this.#send(from, this.#answer(message, from));
+        // Do not send the new membership list, which contains the new password, to a host that has
+        // just been removed.
+        if (members.refusalOf(from.self) !== null || !from.responses.tryTake(nowMs)) return;
+        this.#send(from, this.#buildResponse(message, from));
         break;
       case 'tell':
         if (this.#asked !== from) return;
@@ -312,24 +366,27 @@ export class MembersExchange {
     }
   }
 
-  #learn(news: Tell, from: Neighbour): void {
-    const last = from.meeting === null && news.hasMore ? news.hosts.at(-1) : undefined;
+  #learn(response: Tell, from: Neighbour): void {
+    const last = from.admission === null && response.hasMore ? response.hosts.at(-1) : undefined;
     from.after = last === undefined ? 0 : placeOf(last.card.id);
-    if (!news.hasMore) from.settledDigest = from.digest;
-    this.#deps.members.learn(news, from.self);
+    if (!response.hasMore) from.settledDigest = from.digest;
+    this.#deps.members.learn(response, from.self);
   }
 
-  /** A key counts for a name until its host lets a turn pass. */
-  #judgeChallenges(nowMs: number): void {
+  /**
+   * Releases the name of each challenged key whose host has not announced a higher generation in
+   * time.
+   */
+  #expireChallenges(nowMs: number): void {
     const { members } = this.#deps;
     if (members.challenged.length + this.#challenges.size === 0) return;
     const before = this.#challenges;
     this.#challenges = new Map();
-    for (const holder of members.challenged) {
-      const { name, turn } = holder;
+    for (const trusted of members.challenged) {
+      const { name, turn } = trusted;
       const known = before.get(name);
-      const isSame = known?.holder.id === holder.id && known.holder.turn === turn;
-      const challenge = isSame ? known : { holder, endMs: nowMs + DEFENCE_MS };
+      const isSame = known?.trusted.id === trusted.id && known.trusted.turn === turn;
+      const challenge = isSame ? known : { trusted, endMs: nowMs + NAME_DEFENCE_TIMEOUT_MS };
       if (nowMs < challenge.endMs) this.#challenges.set(name, challenge);
       else {
         members.releaseName(name);
@@ -338,9 +395,12 @@ export class MembersExchange {
     }
   }
 
-  /** At once the first time: the other key is mostly of an earlier installation. */
+  /**
+   * Defends the local peer name by incrementing the key generation. The first increment is
+   * immediate, because the competing key usually belongs to an earlier installation of this host.
+   */
   #keepName(nowMs: number): void {
-    const waitMs = this.#isNameDisputed ? TURN_PAUSE_MS : 0;
+    const waitMs = this.#isNameDisputed ? GENERATION_INTERVAL_MS : 0;
     this.#claimAtMs = Math.min(this.#claimAtMs, nowMs + waitMs);
     if (nowMs < this.#claimAtMs) return;
     this.#claimAtMs = Number.POSITIVE_INFINITY;
@@ -348,11 +408,11 @@ export class MembersExchange {
     this.#deps.members.keepName();
   }
 
-  /** Ends sessions with hosts that are no longer members, or were none when they began. */
-  #review(nowMs: number): void {
+  /** Closes the sessions with all neighbours that are not currently members. */
+  #closeNonMemberSessions(nowMs: number): void {
     const { members, onDecided } = this.#deps;
     for (const neighbour of [...this.#neighbours.values()]) {
-      const refusal = neighbour.meeting === null ? members.refusalOf(neighbour.self) : null;
+      const refusal = neighbour.admission === null ? members.refusalOf(neighbour.self) : null;
       if (refusal === null) continue;
       this.#send(neighbour, { kind: 'refuse', reason: refusal });
       onDecided(neighbour.connId, { reason: refusal, byPeer: false }, nowMs);
@@ -366,8 +426,8 @@ export class MembersExchange {
     this.#digestAtMs = Math.max(nowMs, this.#lastDigestMs + DIGEST_PAUSE_MS);
   }
 
-  /** By name, of the members in reach. */
-  #isFirst(): boolean {
+  /** Returns whether this host has the lowest peer name of all reachable members. */
+  #hasLowestName(): boolean {
     const { members, isReachable } = this.#deps;
     const { id, name: own } = members.own.card;
     const others = [...members.hosts().values()].filter(({ card }) => card.id !== id);
@@ -382,28 +442,31 @@ export class MembersExchange {
     const { own } = members;
     const version = own.vote?.version ?? 0;
     for (const neighbour of this.#neighbours.values()) {
-      if (neighbour.meeting !== null || neighbour.toldDigest === digest) continue;
-      neighbour.toldDigest = digest;
-      const self = neighbour.toldVote === version ? null : own;
-      neighbour.toldVote = version;
+      if (neighbour.admission !== null || neighbour.sentDigest === digest) continue;
+      neighbour.sentDigest = digest;
+      const self = neighbour.sentVoteVersion === version ? null : own;
+      neighbour.sentVoteVersion = version;
       this.#send(neighbour, { kind: 'digest', digest, self });
     }
   }
 
-  /** One at a time: what it tells may be what the others know, too. */
+  /**
+   * Queries the next neighbour whose digest differs. Only one request is pending at a time, because
+   * one response may also resolve the differences with the other neighbours.
+   */
   #askNext(nowMs: number): void {
     if (this.#asked !== null) {
-      if (nowMs < this.#asked.askedMs + ANSWER_MS) return;
+      if (nowMs < this.#asked.askedMs + RESPONSE_TIMEOUT_MS) return;
       this.#asked.settledDigest = this.#asked.digest;
       this.#asked = null;
     }
     const due = this.#differing().filter(
-      (one) => nowMs >= retryAtMs(one) && one.questions.nextTokenMs(nowMs) <= nowMs,
+      (peer) => nowMs >= retryAtMs(peer) && peer.requests.nextTokenMs(nowMs) <= nowMs,
     );
-    // Who has more to tell comes first.
+    // Prefer a neighbour whose last response was incomplete.
     const [next] = due.sort((a, b) => b.after - a.after || a.askedMs - b.askedMs);
     if (next === undefined) return;
-    next.questions.tryTake(nowMs);
+    next.requests.tryTake(nowMs);
     this.#asked = next;
     this.#ask(next, nowMs);
   }
@@ -411,43 +474,46 @@ export class MembersExchange {
   #differing(): Neighbour[] {
     const own = toHex(this.#deps.members.digest());
     const neighbours = [...this.#neighbours.values()];
-    return neighbours.filter(({ meeting, digest }) => meeting === null && digest !== own);
+    return neighbours.filter(({ admission, digest }) => admission === null && digest !== own);
   }
 
-  #nextMeetingOrQuestionMs(nowMs: number): number {
-    const ends = [...this.#neighbours.values()].flatMap(({ meeting }) => meeting?.endMs ?? []);
-    const questions =
+  #nextAdmissionOrRequestMs(nowMs: number): number {
+    const ends = [...this.#neighbours.values()].flatMap(({ admission }) => admission?.endMs ?? []);
+    const requests =
       this.#asked === null
-        ? this.#differing().map((one) => Math.max(retryAtMs(one), one.questions.nextTokenMs(nowMs)))
-        : [this.#asked.askedMs + ANSWER_MS];
-    return Math.min(...ends, ...questions);
+        ? this.#differing().map((peer) =>
+            Math.max(retryAtMs(peer), peer.requests.nextTokenMs(nowMs)),
+          )
+        : [this.#asked.askedMs + RESPONSE_TIMEOUT_MS];
+    return Math.min(...ends, ...requests);
   }
 
   #ask(to: Neighbour, nowMs: number): void {
     const { members } = this.#deps;
     const digest = toHex(members.digest());
     to.askedMs = nowMs;
-    to.toldDigest = digest;
-    to.toldVote = members.own.vote?.version ?? 0;
+    to.sentDigest = digest;
+    to.sentVoteVersion = members.own.vote?.version ?? 0;
     const parts = partsOf(members.hosts());
     const { own: self, rosterId: roster } = members;
     this.#send(to, { kind: 'ask', digest, self, roster, after: to.after, parts });
   }
 
-  #answer({ roster: known, after, parts }: Ask, to: Neighbour): Tell {
+  #buildResponse({ roster: known, after, parts }: Ask, to: Neighbour): Tell {
     const { members } = this.#deps;
     const roster = members.rosterBeyond(known);
-    if (to.meeting !== null && roster !== null) {
-      return { kind: 'tell', hasMore: true, roster, hosts: members.jury() };
+    if (to.admission !== null && roster !== null) {
+      return { kind: 'tell', hasMore: true, roster, hosts: members.supportingVotes() };
     }
     const own = partsOf(members.hosts(), parts.length);
-    // A host that begins a session isn't known by our word, but once it is admitted.
-    const isIntroduced = to.meeting === null;
-    const { id: ownId } = members.own.card;
+    // Omit the local record during admission. The peer adds it itself once it has admitted this
+    // host.
+    const isIntroduced = to.admission === null;
+    const { id: localId } = members.own.card;
     const differing = [...members.hosts().values()].filter(({ card: { id } }) => {
       const at = partOf(id, own.length);
-      const isTold = isIntroduced || id !== ownId;
-      return own[at] !== parts[at] && placeOf(id) >= after && isTold;
+      const isIncluded = isIntroduced || id !== localId;
+      return own[at] !== parts[at] && placeOf(id) >= after && isIncluded;
     });
     const sorted = differing.sort((a, b) => (a.card.id < b.card.id ? -1 : 1));
     const hosts = sorted.slice(0, MAX_VOTES);

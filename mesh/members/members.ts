@@ -1,12 +1,12 @@
 /**
- * Who belongs to the network. A host follows one roster at a time:
+ * Tracks which hosts belong to the network. A host uses one membership list at a time.
  *
- *   in         listed, or let in since by somebody who knows the roster's secret (a mark)
- *   replaced   by a roster with a higher number whose author knew the secret, and is not removed
- *   parted     if neither of two rosters replaces the other, the one that more hosts follow counts
+ * A host is a member if it is on the list or has an admission tag made with the list's secret. A
+ * list is replaced by a list with a higher number whose author knew the secret and has not been
+ * removed. If neither of two lists replaces the other, the list that more hosts use wins.
  *
- * A network begins with a roster without members: all who know its password are let in. What a
- * message says of hosts counts in any order, so hosts with the same roster agree on all of it.
+ * A network starts with an empty list, which admits every host that knows the network password.
+ * Member records can be merged in any order, so hosts that use the same list converge.
  */
 import { createHash } from 'node:crypto';
 import { equalBytes, fromHex, toHex, utf8 } from '../../core/bytes.js';
@@ -57,56 +57,72 @@ import {
   writeRoster,
 } from './roster.js';
 
-/** Whose votes decide between two rosters: those with the lowest ids, so all choose the same. */
+/**
+ * Maximum number of votes that decide between two conflicting membership lists. The voters with the
+ * lowest host IDs are used, so that every host counts the same votes.
+ */
 export const JURY = 11;
-/** After that, a host that came by the password is put on the list. */
-const PROBATION_MS = 24 * 3600_000;
-/** Between two rosters. Without it, one host could use up the numbers. */
+/** How long after joining a host is added to the membership list. */
+const LISTING_DELAY_MS = 24 * 3600_000;
+/**
+ * Maximum increase in the number from one membership list to the next. The limit prevents a single
+ * host from exhausting the numbers.
+ */
 const MAX_NUMBER_STEP = 2 ** 16;
-/** Of one message, so that nobody ever uses up all turns. */
-const MAX_TURN_STEP = 2 ** 16;
-const MAX_TURN = 2 ** 48 - 1;
+/**
+ * Maximum increase in a key generation per message. The limit prevents a member from exhausting the
+ * generations.
+ */
+const MAX_GENERATION_STEP = 2 ** 16;
+const MAX_GENERATION = 2 ** 48 - 1;
 const MEMBERS_DIGEST_BYTES = 16;
 
 export interface Member {
   readonly name: PeerName;
-  /** 32 hex digits. */
+  /** The host ID as 32 hex digits. */
   readonly id: string;
-  /** The first 100 bits of the id, for people. */
+  /** The first 100 bits of the host ID, formatted for display. */
   readonly fingerprint: string;
-  /** False: removed. */
+  /** Whether the host is a member. It is false for a removed host. */
   readonly isMember: boolean;
-  /** The host whose token it had; null: it came by the password. */
+  /**
+   * The host that issued the join token, or null if the member joined with the network password.
+   */
   readonly letInBy: PeerName | null;
-  /** When we heard of it, if it is not on the list yet and had no token of ours. Wall clock. */
+  /**
+   * The wall-clock time at which this member was first seen. It is null for the local host, for
+   * listed members and for members that joined with a token from the local host.
+   */
   readonly newSinceMs: number | null;
-  /** null: it is a member. */
+  /** The host that removed this host, or null if it is still a member. */
   readonly removedBy: PeerName | null;
 }
 
-/** A roster of this host on its way through the network. */
+/** Describes how far a membership list written by this host has propagated. */
 export interface Change {
-  /** Members that have it, or a later one. This host is none of them. */
+  /** The other members that have confirmed this list or a later one. */
   readonly heard: readonly PeerName[];
-  /** Members that haven't said so yet, also those that are off. */
+  /** The members that have not confirmed the list yet, including offline members. */
   readonly awaited: readonly PeerName[];
 }
 
-/** For the disk. Secret. */
+/** The membership state that is saved to disk. It contains the network's secret. */
 export interface MembersState {
   readonly version: 1;
-  /** Hex; empty: the first one. */
+  /** The encoded membership list in hex, or an empty string for the initial list. */
   readonly roster: string;
   readonly hosts: readonly StoredHost[];
-  /** Ids of hosts that came by tokens of this one. */
+  /** The IDs of the hosts that joined with a token issued by this host. */
   readonly ownGuests: readonly string[];
 }
 
 interface StoredHost {
-  /** See `hostToHex`. */
+  /** The member record, encoded by `hostToHex`. */
   readonly record: string;
   readonly seenMs: number;
-  /** See `Members.#known`. */
+  /**
+   * The number of the membership list at which this host became known (see `Members.#knownSince`).
+   */
   readonly since: number;
 }
 
@@ -114,67 +130,83 @@ export interface MembersOptions {
   readonly name: PeerName;
   readonly hostKey: HostKey;
   readonly password: NetworkPassword;
-  /** As saved by an earlier run. Not used if it doesn't know the password. */
+  /**
+   * The state saved by the previous run. Its membership list is ignored if it belongs to a
+   * different network password.
+   */
   readonly state?: MembersState | null;
 }
 
 export interface MembersDeps {
   readonly random: Random;
   readonly wallMs: () => number;
-  /** For simulations, in which many hosts check the same signatures. */
+  /**
+   * Overrides signature verification. Simulations use this because many hosts verify the same
+   * signatures.
+   */
   readonly isSigned?: SignatureCheck;
 }
 
-/** What hosts tell each other. */
+/** A membership update that one host sends to another. */
 export interface MembersNews {
-  /** As `writeRoster` has written it; null: the other end has it. */
+  /** The membership list as encoded by `writeRoster`, or null if the receiver already has it. */
   readonly roster: Uint8Array | null;
   readonly hosts: readonly HostRecord[];
 }
 
 export interface KnownHost extends HostRecord {
-  /** 64 bits of card and vote. */
+  /** A 64-bit digest of the member's identity and vote. */
   readonly digest: bigint;
-  /** Wall clock. */
+  /** The wall-clock time at which the member was first seen. */
   readonly seenMs: number;
 }
 
-/** What follows from all this. */
-interface View extends ChosenKeys {
+/** Values that are derived from the membership state and cached. */
+interface DerivedState extends ChosenKeys {
   readonly digest: Uint8Array;
 }
 
 export class Members implements HandshakeCredentials, KeyBook {
   readonly hostKey: HostKey;
   readonly door: Uint8Array;
-  /** This is the first run with this key, or nobody has saved the others. */
+  /** Whether no saved membership state was available at startup. */
   readonly isNew: boolean;
-  /** Rises when a host turns out to be gone whose name another one has. */
+  /** Counts how often a peer name was released to a new key because its previous host was gone. */
   releasedNames = 0;
-  /** Rises with each key or mark that changes. */
+  /** Counts changes to member keys and admission tags. */
   keyChanges = 0;
-  /** `state()` has changed. Set by the owner. */
+  /** Called when the result of `state()` has changed. The owner sets this callback. */
   onChanged: () => void = () => {};
   readonly #deps: MembersDeps;
   readonly #password: NetworkPassword;
   #self: Card;
-  #roster: Roster;
-  /** All that are in, this one included, by id. BOUNDED by MAX_PEERS. */
+  #list: Roster;
+  /** All members, including this host, by host ID. BOUNDED by MAX_PEERS. */
   readonly #hosts = new Map<string, KnownHost>();
   /**
-   * Number of the roster since which we have known a host, by id; one more if that didn't list it.
-   * Kept for removed hosts, as a thief may have removed them. BOUNDED by 2 × MAX_PEERS.
+   * Maps each host ID to the number of the membership list that was current when the host became
+   * known, plus one if the host was not on that list. Entries for removed hosts are kept, because
+   * an attacker may have removed them. BOUNDED by 2 × MAX_PEERS.
    */
-  readonly #known = new Map<string, number>();
-  /** Ids of hosts that came by tokens of ours. BOUNDED by the members. */
-  readonly #ownGuests: Set<string>;
-  /** Alias of the last roster with which we removed hosts or changed the password. */
-  #written: string | null = null;
-  #cachedView: View | null = null;
-  /** By name: the key that has counted until now. BOUNDED by the members. */
-  #holders = new Map<PeerName, Card>();
+  readonly #knownSince = new Map<string, number>();
+  /**
+   * The IDs of the hosts that joined with a token issued by this host. BOUNDED by the number of
+   * members.
+   */
+  readonly #tokenJoinerIds: Set<string>;
+  /**
+   * The alias of the last membership list that this host wrote to remove hosts or change the
+   * network password.
+   */
+  #lastWrittenAlias: string | null = null;
+  #cachedView: DerivedState | null = null;
+  /** The currently trusted identity for each peer name. BOUNDED by the number of members. */
+  #trustedKeys = new Map<PeerName, Card>();
 
-  /** @throws {DecodeError} if the state is damaged */
+  /**
+   * Creates the membership state, and restores the saved state if there is any.
+   * @throws {DecodeError} If the saved state is corrupt.
+   */
   constructor({ name, hostKey, password, state }: MembersOptions, deps: MembersDeps) {
     this.#deps = deps;
     this.hostKey = hostKey;
@@ -182,8 +214,8 @@ export class Members implements HandshakeCredentials, KeyBook {
     this.isNew = (state ?? null) === null;
     this.#password = password;
     this.#self = makeCard(name, hostKey.publicKey);
-    this.#ownGuests = new Set(state?.ownGuests);
-    this.#roster = firstRoster(secretOf(password));
+    this.#tokenJoinerIds = new Set(state?.ownGuests);
+    this.#list = firstRoster(getPasswordSecret(password));
     if (state) this.#restore(state);
     this.#vote(this.#hosts.get(this.#self.id)?.vote ?? null);
     this.keepName();
@@ -191,13 +223,14 @@ export class Members implements HandshakeCredentials, KeyBook {
 
   #restore({ roster, hosts }: MembersState): void {
     const saved = roster === '' ? null : readRoster(fromHex(roster), () => true);
-    // The state may belong to another password: start with the configured one.
-    if (saved !== null && (replaces(saved, this.#roster) || saved.tag === this.#roster.tag)) {
-      this.#roster = saved;
+    // The saved list may belong to a different network password. In that case, keep the initial
+    // list for the configured password.
+    if (saved !== null && (replaces(saved, this.#list) || saved.tag === this.#list.tag)) {
+      this.#list = saved;
     }
     for (const { record, seenMs, since } of hosts) {
       const host = hostFromHex(record);
-      this.#known.set(host.card.id, since);
+      this.#knownSince.set(host.card.id, since);
       this.#add(host, seenMs);
     }
   }
@@ -207,40 +240,52 @@ export class Members implements HandshakeCredentials, KeyBook {
     return equalBytes(key, NO_HOST_KEY) ? null : key;
   }
 
-  /** Others may take another key for ours: of an earlier installation, or of another member. */
+  /**
+   * Whether peers might trust another key for the local peer name. That key may belong to an
+   * earlier installation or to another member.
+   */
   get isChallenged(): boolean {
-    return this.#view.rivalTurn >= this.#self.turn && this.#self.turn < MAX_TURN;
+    return this.#view.rivalTurn >= this.#self.turn && this.#self.turn < MAX_GENERATION;
   }
 
-  /** Shows the others that we are there. */
+  /** Defends the local peer name, if it is challenged, by announcing a higher key generation. */
   keepName(): void {
     if (!this.isChallenged) return;
-    this.#self = { ...this.#self, turn: turnAfter(this.#view.rivalTurn) };
+    this.#self = { ...this.#self, turn: nextGeneration(this.#view.rivalTurn) };
     this.#admit(this.#self);
     this.onChanged();
   }
 
-  /** See `View`. Their hosts should take the next turn soon, if they are there. */
+  /**
+   * The trusted identities that a higher key generation has challenged. Their hosts must respond
+   * soon to keep their names.
+   */
   get challenged(): readonly Card[] {
     return this.#view.challenged;
   }
 
-  /** The host that had the name until now is gone: the key with the highest turn counts. */
+  /**
+   * Releases a peer name whose host is gone, so that the key with the highest generation becomes
+   * trusted.
+   */
   releaseName(name: PeerName): void {
-    if (!this.#holders.delete(name)) return;
+    if (!this.#trustedKeys.delete(name)) return;
     this.#cachedView = null;
     this.releasedNames++;
   }
 
-  /** @param id of a host that has proved its key */
+  /**
+   * Returns whether the host with the given ID is a member. The caller must have authenticated the
+   * host's key.
+   */
   isMember(id: string): boolean {
-    return this.#hosts.has(id) || this.#roster.members.has(id);
+    return this.#hosts.has(id) || this.#list.members.has(id);
   }
 
-  /** Members and removed hosts. */
+  /** Returns all members and removed hosts. */
   list(): readonly Member[] {
     const cards = [...this.#view.byName.values()].filter(({ name }) => this.keyOf(name) !== null);
-    const gone = [...this.#roster.removed].filter(([id]) => !this.isMember(id));
+    const gone = [...this.#list.removed].filter(([id]) => !this.isMember(id));
     return [
       ...cards.map((card) => this.#describe(card)),
       ...gone.map(([id, { name, by }]) => ({
@@ -257,7 +302,7 @@ export class Members implements HandshakeCredentials, KeyBook {
 
   #describe({ id, name, letInBy }: Card): Member {
     const isEstablished =
-      id === this.#self.id || this.#roster.members.has(id) || this.#ownGuests.has(id);
+      id === this.#self.id || this.#list.members.has(id) || this.#tokenJoinerIds.has(id);
     return {
       name,
       id,
@@ -269,11 +314,14 @@ export class Members implements HandshakeCredentials, KeyBook {
     };
   }
 
-  /** The newest one, as text; null: it is still that with which the network began. */
+  /**
+   * Returns the current network password, or null if the network still uses its initial password.
+   */
   password(): string | null {
-    const { secret, author } = this.#roster;
-    const isUsers = this.#password.secret === null && equalBytes(secret, secretOf(this.#password));
-    if (author === '' || isUsers) return null;
+    const { secret, author } = this.#list;
+    const isUserChosen =
+      this.#password.secret === null && equalBytes(secret, getPasswordSecret(this.#password));
+    if (author === '' || isUserChosen) return null;
     return formatNetworkPassword(this.door, secret);
   }
 
@@ -282,68 +330,79 @@ export class Members implements HandshakeCredentials, KeyBook {
     return password === null ? this.#password.text : utf8(password);
   }
 
-  /** The password is the newest one, or one that it has replaced. */
+  /**
+   * Returns whether the given password is the current network password or one of its predecessors.
+   */
   knows(password: NetworkPassword): boolean {
-    const { tag } = firstRoster(secretOf(password));
-    const isKnown = this.#roster.tag === tag || this.#roster.replaced.has(tag);
+    const { tag } = firstRoster(getPasswordSecret(password));
+    const isKnown = this.#list.tag === tag || this.#list.replaced.has(tag);
     return isKnown && equalBytes(password.psk, this.door);
   }
 
-  /** @param id of a roster. @returns whether its host knows nothing but a former password. */
+  /**
+   * Returns whether the given membership list ID belongs to a host that knows only an outdated
+   * network password.
+   */
   isOutdated(id: string): boolean {
-    return [...this.#roster.replaced.keys()].some((tag) => firstIdOf(tag) === id);
+    return [...this.#list.replaced.keys()].some((tag) => firstIdOf(tag) === id);
   }
 
-  /** Stays the same, also after a restart, until the password changes. */
+  /** An identifier for the current network password. It stays the same across restarts. */
   get passwordId(): string {
-    return this.#roster.alias;
+    return this.#list.alias;
   }
 
-  /** The host has proved its key in an exchange by a token of this host. */
+  /**
+   * Admits a host that has authenticated its key while redeeming a join token issued by this host.
+   */
   admit(name: PeerName, publicKey: Uint8Array): void {
     const card = makeCard(name, publicKey, this.#self.name);
-    for (const id of this.#ownGuests) if (!this.isMember(id)) this.#ownGuests.delete(id);
-    this.#ownGuests.add(card.id);
+    for (const id of this.#tokenJoinerIds) if (!this.isMember(id)) this.#tokenJoinerIds.delete(id);
+    this.#tokenJoinerIds.add(card.id);
     this.#admit(card);
-    // A copy of this machine has our name until it starts.
+    // A clone of this host uses the same peer name until its router starts, so defend the name.
     this.keepName();
     this.onChanged();
   }
 
   /**
-   * Writes a roster without these hosts, which don't get it. Its secret is the new password.
-   * @param back removed hosts that are members again
+   * Writes a membership list that excludes the named hosts. The list's secret becomes the new
+   * network password, and the removed hosts never receive it.
+   * @param readmitted Previously removed hosts that become members again.
    */
-  remove(names: readonly PeerName[], back: readonly PeerName[] = []): Change {
+  remove(names: readonly PeerName[], readmitted: readonly PeerName[] = []): Change {
     const { byName } = this.#view;
-    const number = this.#roster.number + 1;
-    const removed = new Map(this.#roster.removed);
+    const number = this.#list.number + 1;
+    const removed = new Map(this.#list.removed);
     const members = new Map<string, PeerName>();
     for (const [id, name] of this.#names()) {
-      // Where a name has several keys, only one of them goes on.
+      // If several keys claim a peer name, only the trusted key is carried over to the new list.
       const isChosen = !this.#hosts.has(id) || byName.get(name)?.id === id;
       if (id === this.#self.id) members.set(id, name);
       else if (names.includes(name)) removed.set(id, { name, by: this.#self.name, number });
       else if (isChosen) members.set(id, name);
     }
-    for (const [id, { name }] of removed) if (back.includes(name)) members.set(id, name);
+    for (const [id, { name }] of removed) if (readmitted.includes(name)) members.set(id, name);
     for (const id of members.keys()) removed.delete(id);
     const secret = this.#deps.random.bytes(NETWORK_SECRET_BYTES);
-    this.#write({ number, secret, members, removed, replaced: replacedBy(this.#roster) });
-    this.#written = this.#roster.alias;
+    this.#write({ number, secret, members, removed, replaced: replacedBy(this.#list) });
+    this.#lastWrittenAlias = this.#list.alias;
     this.onChanged();
     return this.change() as Change;
   }
 
-  /** Changes the password. */
+  /** Changes the network password. */
   rotate(): Change {
     return this.remove([]);
   }
 
-  /** Puts those on the list that came a day ago. The password stays. */
-  listNewcomers(): void {
-    const { number, members, removed, secret } = this.#roster;
-    const untilMs = this.#deps.wallMs() - PROBATION_MS;
+  /**
+   * Adds the hosts that joined at least a day ago to the membership list. The network password does
+   * not change.
+   */
+  listRecentJoiners(): void {
+    const { number, members, removed, secret } = this.#list;
+    const untilMs = this.#deps.wallMs() - LISTING_DELAY_MS;
     const due = [...this.#hosts.values()].filter(
       ({ card, seenMs }) => !members.has(card.id) && seenMs <= untilMs,
     );
@@ -351,53 +410,61 @@ export class Members implements HandshakeCredentials, KeyBook {
     const listed = due.map(({ card }) => [card.id, card.name] as const);
     const all = new Map([...members, ...listed, [this.#self.id, this.#self.name]]);
     const left = new Map([...removed].filter(([id]) => !all.has(id)));
-    const replaced = replacedBy(this.#roster);
+    const replaced = replacedBy(this.#list);
     this.#write({ number: number + 1, secret, members: all, removed: left, replaced });
     this.onChanged();
   }
 
-  /** The last change that this host has made since it started; null: none. */
+  /**
+   * Returns the propagation status of the last removal or password change made by this host, or
+   * null if it has made none since startup.
+   */
   change(): Change | null {
-    const alias = this.#written;
+    const alias = this.#lastWrittenAlias;
     if (alias === null) return null;
     const others = [...this.#view.byName.values()].filter(({ id }) => id !== this.#self.id);
-    const hasHeard = ({ id }: Card): boolean => {
+    const hasConfirmed = ({ id }: Card): boolean => {
       const follows = this.#hosts.get(id)?.vote?.follows ?? [];
-      return follows.includes(alias) || follows[0] === this.#roster.alias;
+      return follows.includes(alias) || follows[0] === this.#list.alias;
     };
     return {
-      heard: others.filter(hasHeard).map(({ name }) => name),
-      awaited: others.filter((card) => !hasHeard(card)).map(({ name }) => name),
+      heard: others.filter(hasConfirmed).map(({ name }) => name),
+      awaited: others.filter((card) => !hasConfirmed(card)).map(({ name }) => name),
     };
   }
 
   state(): MembersState {
     return {
       version: 1,
-      roster: toHex(this.#roster.bytes),
+      roster: toHex(this.#list.bytes),
       hosts: [...this.#hosts.values()].map((host) => ({
         record: hostToHex(host),
         seenMs: host.seenMs,
-        since: this.#known.get(host.card.id) ?? this.#roster.number,
+        since: this.#knownSince.get(host.card.id) ?? this.#list.number,
       })),
-      ownGuests: [...this.#ownGuests],
+      ownGuests: [...this.#tokenJoinerIds],
     };
   }
 
-  /** What this host knows. Equal digests: there is nothing to exchange. */
+  /**
+   * Returns a digest of the membership state. Hosts with equal digests have nothing to exchange.
+   */
   digest(): Uint8Array {
     return this.#view.digest;
   }
 
-  /** What we say of ourselves to a host that may not know us. */
+  /** The local member record, with an admission tag for peers that do not know this host yet. */
   get own(): HostRecord {
-    const mark = markOf(this.#roster.secret, this.#self.id);
+    const mark = markOf(this.#list.secret, this.#self.id);
     return { card: this.#self, mark, vote: this.#hosts.get(this.#self.id)?.vote ?? null };
   }
 
-  /** Of all members, with marks for hosts that know the secret but not the roster. */
+  /**
+   * Returns the identities of all members. Each has an admission tag, for receivers that know the
+   * secret but do not have the membership list.
+   */
   cards(): readonly HostRecord[] {
-    const { secret } = this.#roster;
+    const { secret } = this.#list;
     return [...this.#hosts.values()].map(({ card }) => ({
       card,
       mark: markOf(secret, card.id),
@@ -405,144 +472,171 @@ export class Members implements HandshakeCredentials, KeyBook {
     }));
   }
 
-  /** @param host that has proved its key. @returns null: it may come in. */
+  /**
+   * Returns the reason for refusing a host, or null if the host may connect. The caller must have
+   * authenticated the host's key.
+   */
   refusalOf({ card: { id }, mark }: HostRecord): Refusal | null {
-    if (this.isMember(id) || mark === markOf(this.#roster.secret, id)) return null;
-    return this.#roster.removed.has(id) ? 'removed' : 'new-password';
+    if (this.isMember(id) || mark === markOf(this.#list.secret, id)) return null;
+    return this.#list.removed.has(id) ? 'removed' : 'new-password';
   }
 
-  /** A session with it begins. */
+  /** Trusts the key of a member whose session is starting. */
   welcome(host: HostRecord): void {
     const { card } = host;
-    const holder = this.#view.byName.get(card.name);
-    if (holder?.id === card.id || this.refusalOf(host) !== null) return;
-    this.#admit({ ...card, turn: Math.max(card.turn, turnAfter(holder?.turn ?? -1)) });
-    // If the host with the other key were there, it would have kept its name.
+    const trusted = this.#view.byName.get(card.name);
+    if (trusted?.id === card.id || this.refusalOf(host) !== null) return;
+    this.#admit({ ...card, turn: Math.max(card.turn, nextGeneration(trusted?.turn ?? -1)) });
+    // If the host with the previous key were still running, it would have defended its name.
     this.releaseName(card.name);
     this.onChanged();
   }
 
-  /** An original has proved the password: the host has gone back to it, and signs nothing now. */
+  /**
+   * Stops trusting the key of a peer that has authenticated as a legacy peer. That host has been
+   * downgraded to Weave Net 2 and no longer signs its messages.
+   */
   welcomeOriginal(name: PeerName): void {
     if (this.keyOf(name) === null || name === this.#self.name) return;
     const { turn } = this.#view.byName.get(name) as Card;
-    this.#admit(makeCard(name, NO_HOST_KEY, UNKNOWN_PEER, turnAfter(turn)));
+    this.#admit(makeCard(name, NO_HOST_KEY, UNKNOWN_PEER, nextGeneration(turn)));
     this.releaseName(name);
     this.onChanged();
   }
 
-  /** For hosts to compare. It is no secret. */
+  /**
+   * The ID of the current membership list, which hosts compare with each other. It is not secret.
+   */
   get rosterId(): string {
-    return this.#roster.id;
+    return this.#list.id;
   }
 
-  /** What a member lacks. @param known id of the one that it follows */
+  /**
+   * Returns the encoded membership list, or null if the peer does not need it.
+   * @param known The ID of the list that the peer uses.
+   */
   rosterBeyond(known: string): Uint8Array | null {
-    return this.#roster.id === known || this.#roster.author === '' ? null : this.#roster.bytes;
+    return this.#list.id === known || this.#list.author === '' ? null : this.#list.bytes;
   }
 
-  /** All that are in, by id. */
+  /** Returns all members by host ID. */
   hosts(): ReadonlyMap<string, KnownHost> {
     return this.#hosts;
   }
 
-  /** Those whose votes another host needs to decide between its roster and ours. */
-  jury(): readonly HostRecord[] {
+  /**
+   * Returns the records whose votes a peer needs to choose between its membership list and the
+   * local list.
+   */
+  supportingVotes(): readonly HostRecord[] {
     const others = [...this.#hosts.values()].filter(
-      ({ card, vote }) => card.id !== this.#self.id && vote !== null && isFor(vote, this.#roster),
+      ({ card, vote }) => card.id !== this.#self.id && vote !== null && isFor(vote, this.#list),
     );
     return others.sort((a, b) => (a.card.id < b.card.id ? -1 : 1)).slice(0, JURY);
   }
 
   /**
-   * Takes what another host knows. Each vote that is new takes a check of its signature.
-   * @param from null: the marks are enough
-   * @throws {DecodeError}
+   * Merges a membership update from another host. Each new vote costs one signature verification.
+   * @param from The sender, or null if the records are authenticated only by their admission tags.
+   * @throws {DecodeError} If the membership list is invalid.
    */
   learn({ roster, hosts }: MembersNews, from: HostRecord | null): void {
     const before = this.digest();
     try {
-      const records = (from === null ? hosts : [...hosts, from]).map((host) => this.#check(host));
-      if (roster !== null) this.#judge(readRoster(roster, this.#deps.isSigned), records);
+      const records = (from === null ? hosts : [...hosts, from]).map((host) =>
+        this.#verifyVote(host),
+      );
+      if (roster !== null) this.#evaluateList(readRoster(roster, this.#deps.isSigned), records);
       if (from !== null && this.refusalOf(from) !== null) return;
-      // The other end of a session becomes known once that begins.
-      const isNews = ({ card }: HostRecord): boolean =>
+      // A sender that is not a member yet is added only when its session starts.
+      const shouldMerge = ({ card }: HostRecord): boolean =>
         card.id !== from?.card.id || this.isMember(card.id);
-      for (const record of records.filter(isNews)) this.#add(record);
+      for (const record of records.filter(shouldMerge)) this.#add(record);
     } finally {
-      // What came before an error counts.
+      // Report any changes that were applied, even if an error followed.
       if (!equalBytes(before, this.digest())) this.onChanged();
     }
   }
 
-  /** @returns without its vote, if we have that, or it is forged */
-  #check(host: HostRecord): HostRecord {
+  /**
+   * Returns the record, with its vote removed if the vote is already known or has an invalid
+   * signature.
+   */
+  #verifyVote(host: HostRecord): HostRecord {
     const { card, vote } = host;
     const known = this.#hosts.get(card.id)?.vote?.version ?? 0;
     if (vote === null) return host;
-    const isNews = vote.version > known && isVoteOf(card, vote, this.#deps.isSigned ?? isSignedBy);
-    return isNews ? host : { ...host, vote: null };
+    const shouldMerge =
+      vote.version > known && isVoteOf(card, vote, this.#deps.isSigned ?? isSignedBy);
+    return shouldMerge ? host : { ...host, vote: null };
   }
 
-  #judge(theirs: Roster, records: readonly HostRecord[]): void {
-    const mine = this.#roster;
-    const isFirst = mine.author === '';
-    if (theirs.id === mine.id || replaces(mine, theirs) || theirs.removed.has(this.#self.id))
+  #evaluateList(received: Roster, records: readonly HostRecord[]): void {
+    const local = this.#list;
+    const isFirst = local.author === '';
+    if (
+      received.id === local.id ||
+      replaces(local, received) ||
+      received.removed.has(this.#self.id)
+    )
       return;
-    if (!isFirst && theirs.number > mine.number + MAX_NUMBER_STEP) return;
-    if (replaces(theirs, mine) && !mine.removed.has(theirs.author)) this.#follow(theirs);
+    if (!isFirst && received.number > local.number + MAX_NUMBER_STEP) return;
+    if (replaces(received, local) && !local.removed.has(received.author)) this.#adoptList(received);
     else {
-      const first = this.#isAhead(theirs, records) ? theirs : mine;
-      const second = first === mine ? theirs : mine;
-      // A host that the first one has removed may have written the other one.
+      const first = this.#hasMoreVotes(received, records) ? received : local;
+      const second = first === local ? received : local;
+      // Merge the lists only if the losing list's author is on the winning list. Otherwise, a
+      // removed host may have written it.
       if (first.members.has(second.author)) this.#write(joinRosters(first, second));
-      else if (first === theirs) this.#follow(theirs);
+      else if (first === received) this.#adoptList(received);
     }
   }
 
   /**
-   * Whether more hosts follow this roster than ours, as neither replaces the other. Hosts that we
-   * have known since the last roster that both replace have a vote: new keys of a thief have none.
+   * Returns whether the received membership list has more votes than the local list. Only hosts
+   * that were already known at the two lists' last common ancestor may vote, so an attacker gains
+   * no votes by creating keys.
    */
-  #isAhead(theirs: Roster, records: readonly HostRecord[]): boolean {
-    const mine = this.#roster;
+  #hasMoreVotes(received: Roster, records: readonly HostRecord[]): boolean {
+    const local = this.#list;
     const votes = new Map<string, Vote>();
     for (const { card, vote } of [...this.#hosts.values(), ...records]) {
-      const isNamed = [mine, theirs].some(
+      const isNamed = [local, received].some(
         ({ members, removed }) => members.has(card.id) || removed.has(card.id),
       );
       if (vote !== null && isNamed) votes.set(card.id, vote);
     }
-    const common = commonNumber(mine, theirs);
-    const since = (id: string): number => this.#known.get(id) ?? Number.POSITIVE_INFINITY;
+    const common = commonNumber(local, received);
+    const since = (id: string): number => this.#knownSince.get(id) ?? Number.POSITIVE_INFINITY;
     const old = [...votes].filter(([id]) => since(id) <= common);
-    const jury = (old.length > 0 ? old : [...votes])
-      .filter(([, vote]) => isFor(vote, mine) !== isFor(vote, theirs))
+    const voters = (old.length > 0 ? old : [...votes])
+      .filter(([, vote]) => isFor(vote, local) !== isFor(vote, received))
       .sort(([a], [b]) => (a < b ? -1 : 1))
       .slice(0, JURY);
-    const lead = jury.reduce((sum, [, vote]) => sum + (isFor(vote, theirs) ? 1 : -1), 0);
+    const lead = voters.reduce((sum, [, vote]) => sum + (isFor(vote, received) ? 1 : -1), 0);
     if (lead !== 0) return lead > 0;
-    const [eldest] = jury.sort(([a], [b]) => since(a) - since(b) || (a < b ? -1 : 1));
-    return eldest === undefined ? theirs.id < mine.id : isFor(eldest[1], theirs);
+    const [longestKnown] = voters.sort(([a], [b]) => since(a) - since(b) || (a < b ? -1 : 1));
+    return longestKnown === undefined ? received.id < local.id : isFor(longestKnown[1], received);
   }
 
   #write(content: RosterContent): void {
-    this.#follow(writeRoster(content, this.#self.name, this.hostKey));
+    this.#adoptList(writeRoster(content, this.#self.name, this.hostKey));
   }
 
-  #follow(roster: Roster): void {
-    const { number } = this.#roster;
-    const guests = [...this.#ownGuests].flatMap((id) => this.#hosts.get(id)?.card ?? []);
+  #adoptList(roster: Roster): void {
+    const { number } = this.#list;
+    const tokenJoiners = [...this.#tokenJoinerIds].flatMap((id) => this.#hosts.get(id)?.card ?? []);
     const own = this.#hosts.get(this.#self.id)?.vote ?? null;
-    this.#roster = roster;
+    this.#list = roster;
     this.#cachedView = null;
     for (const [id, host] of this.#hosts) {
       if (roster.members.has(id)) {
         if (host.mark !== '') this.#hosts.set(id, { ...host, mark: '' });
       } else if (host.mark !== markOf(roster.secret, id)) this.#hosts.delete(id);
     }
-    for (const card of guests) {
-      // The author hasn't heard of our guest yet, unless it has removed it.
+    for (const card of tokenJoiners) {
+      // Readmit hosts that joined with a local token, because the list's author may not know them
+      // yet. Skip any that may have been removed.
       const isLost = roster.removed.has(card.id) || !reachesBackTo(number, roster.removed);
       if (!this.isMember(card.id) && !isLost) this.#admit(card);
     }
@@ -550,10 +644,13 @@ export class Members implements HandshakeCredentials, KeyBook {
     this.#vote(own);
   }
 
-  /** Says which roster we follow. @param last what we have said */
+  /**
+   * Updates the local vote to name the current membership list.
+   * @param last The previous local vote.
+   */
   #vote(last: Vote | null): void {
     const before = last?.follows ?? [];
-    const follows = [...new Set([this.#roster.alias, ...before])].slice(0, MAX_FOLLOWED);
+    const follows = [...new Set([this.#list.alias, ...before])].slice(0, MAX_FOLLOWED);
     const next = { version: (last?.version ?? 0) + 1, follows };
     const isSame = last !== null && follows.join() === before.join();
     const vote = isSame ? last : signVote(this.hostKey, this.#self.id, next);
@@ -561,18 +658,18 @@ export class Members implements HandshakeCredentials, KeyBook {
   }
 
   #admit(card: Card): void {
-    this.#add({ card, mark: markOf(this.#roster.secret, card.id), vote: null });
+    this.#add({ card, mark: markOf(this.#list.secret, card.id), vote: null });
   }
 
   #add({ card, mark, vote }: HostRecord, seenMs = this.#deps.wallMs()): void {
     const { id } = card;
     const known = this.#hosts.get(id);
-    const isListed = this.#roster.members.has(id);
-    const isIn = known !== undefined || isListed || mark === markOf(this.#roster.secret, id);
-    if (!isIn || (known === undefined && this.#hosts.size >= MAX_PEERS)) return;
-    const holder = this.#holders.get(card.name)?.turn ?? card.turn;
+    const isListed = this.#list.members.has(id);
+    const isAdmitted = known !== undefined || isListed || mark === markOf(this.#list.secret, id);
+    if (!isAdmitted || (known === undefined && this.#hosts.size >= MAX_PEERS)) return;
+    const trusted = this.#trustedKeys.get(card.name)?.turn ?? card.turn;
     const merged = known === undefined ? card : mergeCards(known.card, card);
-    if (merged.turn > holder + MAX_TURN_STEP) return;
+    if (merged.turn > trusted + MAX_GENERATION_STEP) return;
     if (id === this.#self.id) this.#addSelf(merged, vote);
     else {
       const isNewer = (vote?.version ?? 0) > (known?.vote?.version ?? 0);
@@ -582,7 +679,7 @@ export class Members implements HandshakeCredentials, KeyBook {
     }
   }
 
-  /** What others have of us may be newer than our disk. */
+  /** Merges a peer's copy of the local member record, which may be newer than the state on disk. */
   #addSelf(card: Card, vote: Vote | null): void {
     const own = this.#hosts.get(card.id)?.vote ?? null;
     this.#self = mergeCards(this.#self, card);
@@ -595,46 +692,53 @@ export class Members implements HandshakeCredentials, KeyBook {
     const { card, vote } = record;
     const { id, turn, letInBy } = card;
     const known = this.#hosts.get(id);
-    const isListed = this.#roster.members.has(id);
+    const isListed = this.#list.members.has(id);
     const digest = digest64([id, turn, letInBy, vote?.version ?? 0].join());
     if (known?.digest === digest) return;
     if (known === undefined || known.card.turn !== turn) this.keyChanges++;
     this.#hosts.set(id, { ...record, mark: isListed ? '' : record.mark, digest, seenMs });
-    if (!this.#known.has(id)) this.#known.set(id, this.#roster.number + (isListed ? 0 : 1));
-    if (this.#known.size > 2 * MAX_PEERS) {
-      for (const one of this.#known.keys()) if (!this.isMember(one)) this.#known.delete(one);
+    if (!this.#knownSince.has(id)) this.#knownSince.set(id, this.#list.number + (isListed ? 0 : 1));
+    if (this.#knownSince.size > 2 * MAX_PEERS) {
+      for (const knownId of this.#knownSince.keys())
+        if (!this.isMember(knownId)) this.#knownSince.delete(knownId);
     }
     this.#cachedView = null;
   }
 
-  /** Of all members, also those whose card hasn't arrived yet. */
+  /**
+   * Returns the names of all members by host ID, including members whose identity has not arrived
+   * yet.
+   */
   #names(): ReadonlyMap<string, PeerName> {
     const cards = [...this.#hosts.values()].map(({ card }) => [card.id, card.name] as const);
-    return new Map([...this.#roster.members, ...cards]);
+    return new Map([...this.#list.members, ...cards]);
   }
 
-  get #view(): View {
+  get #view(): DerivedState {
     this.#cachedView ??= this.#makeView();
     return this.#cachedView;
   }
 
-  #makeView(): View {
+  #makeView(): DerivedState {
     const cards = new Map<string, Card>();
     let sum = 0n;
     for (const [id, { card, digest }] of this.#hosts) {
       cards.set(id, card);
       sum ^= digest;
     }
-    const hash = createHash('sha256').update(`${this.#roster.id} ${sum}`).digest();
-    const keys = chooseKeys(cards, this.#self, this.#holders);
-    this.#holders = keys.byName;
+    const hash = createHash('sha256').update(`${this.#list.id} ${sum}`).digest();
+    const keys = chooseKeys(cards, this.#self, this.#trustedKeys);
+    this.#trustedKeys = keys.byName;
     return { ...keys, digest: new Uint8Array(hash.subarray(0, MEMBERS_DIGEST_BYTES)) };
   }
 }
 
-const turnAfter = (turn: number): number => Math.min(turn + 1, MAX_TURN);
+const nextGeneration = (turn: number): number => Math.min(turn + 1, MAX_GENERATION);
 
-/** A password that a user made has no secret but itself, and the door is as hard to guess. */
-const secretOf = ({ secret, psk: door }: NetworkPassword): Uint8Array =>
+/**
+ * Returns the secret of a network password. A user-chosen password has no separate secret, so one
+ * is derived from the PSK, which is equally hard to guess.
+ */
+const getPasswordSecret = ({ secret, psk: door }: NetworkPassword): Uint8Array =>
   secret ??
   new Uint8Array(createHash('sha256').update('weave-net first secret').update(door).digest());

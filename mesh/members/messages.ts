@@ -1,50 +1,59 @@
 /**
- * What neighbours tell each other about members, in control messages with the tag `members`:
+ * Encodes the membership messages that neighbours exchange in control messages tagged `members`:
  *
- *   0 digest ‖ 16 ‖ own host, if that is new              what I know has changed
- *   1 ask    ‖ digest 16 ‖ own host ‖ id of the roster 16 ‖ after u32 ‖ count u16, parts u64
- *   2 tell   ‖ more u8 ‖ length u32, roster ‖ count u16, hosts                    what you lack
+ *   0 digest ‖ digest 16 ‖ sender's record, if it has changed                 announces a change
+ *   1 ask    ‖ digest 16 ‖ sender's record ‖ list ID 16 ‖ after u32 ‖ count u16, buckets u64
+ *   2 tell   ‖ more u8 ‖ length u32, list ‖ count u16, records                responds to an ask
  *   3 refuse ‖ reason u8
  *
- * A host is written as in card.ts. For comparison, hosts are divided into parts by the first 32
- * bits of their ids. Each part has 64 bits, the exclusive or of those of its hosts. Answers go
- * through them in this order, and the next question says where the last answer has ended.
+ * For comparison, members are divided into buckets by the first 32 bits of their host IDs. A
+ * bucket's 64-bit digest is the XOR of its members' digests. Responses list members in ID order,
+ * and the next request says where the previous response ended.
  */
 import { ByteReader, ByteWriter, fromHex, toHex } from '../../core/bytes.js';
 import { HOST_ID_BYTES } from '../../core/crypto/host-key.js';
 import { DecodeError } from '../../core/errors.js';
 import { type HostRecord, readHost, writeHost } from './card.js';
 
-/** In one message, so that its work is bounded: an id and a mark take some microseconds. */
+/**
+ * Maximum number of member records per message. It bounds the processing time, which is a few
+ * microseconds per record.
+ */
 export const MAX_HOSTS = 100;
-/** Likewise: a vote takes 0.15 to 0.3 ms. */
+/** Maximum number of votes per message. Verifying a vote takes 0.15 to 0.3 ms. */
 export const MAX_VOTES = 12;
-const MAX_PARTS = 1024;
-const HOSTS_PER_PART = 4;
+const MAX_BUCKETS = 1024;
+const HOSTS_PER_BUCKET = 4;
 const DIGEST_BYTES = 16;
 
-/** `removed`: by name. `new-password`: not on the list, and it doesn't know the newest password. */
+/**
+ * The reasons for refusing a peer. `removed` means that the peer was explicitly removed.
+ * `new-password` means that it is not listed and does not know the current network password.
+ */
 export const REFUSALS = ['removed', 'new-password'] as const;
 export type Refusal = (typeof REFUSALS)[number];
 
 export interface Ask {
   readonly kind: 'ask';
-  /** Hex. */
+  /** The digest of the sender's membership state, in hex. */
   readonly digest: string;
   readonly self: HostRecord;
-  /** Id of the one that it follows. */
+  /** The ID of the membership list that the sender uses. */
   readonly roster: string;
-  /** See `placeOf`. 0: from the beginning. */
+  /**
+   * The host ID prefix (see `placeOf`) at which the response should start, or 0 to start at the
+   * beginning.
+   */
   readonly after: number;
-  /** Of its hosts, see `partsOf`. */
+  /** The bucket digests of the sender's member records (see `partsOf`). */
   readonly parts: readonly bigint[];
 }
 
 export interface Tell {
   readonly kind: 'tell';
-  /** There was too much for one message. */
+  /** Whether more records remain that did not fit in this message. */
   readonly hasMore: boolean;
-  /** As written by `writeRoster`; null: the other end has it. */
+  /** The membership list as encoded by `writeRoster`, or null if the receiver already has it. */
   readonly roster: Uint8Array | null;
   readonly hosts: readonly HostRecord[];
 }
@@ -57,7 +66,7 @@ export type MembersMessage =
 
 const KINDS = ['digest', 'ask', 'tell', 'refuse'] as const;
 
-/** Only newer routers know its kind. */
+/** Returns whether the message has a type that this version of the router does not know. */
 export const isUnknownMessage = ([code = 0]: Uint8Array): boolean => code >= KINDS.length;
 
 export function encodeMessage(message: MembersMessage): Uint8Array {
@@ -83,7 +92,10 @@ export function encodeMessage(message: MembersMessage): Uint8Array {
   }
 }
 
-/** @throws {DecodeError} */
+/**
+ * Decodes a membership message.
+ * @throws {DecodeError} If the message is malformed.
+ */
 export function decodeMessage(payload: Uint8Array): MembersMessage {
   const reader = new ByteReader(payload);
   const code = reader.u8();
@@ -100,34 +112,37 @@ export function decodeMessage(payload: Uint8Array): MembersMessage {
         self: readHost(reader),
         roster: toHex(reader.bytes(HOST_ID_BYTES)),
         after: reader.u32be(),
-        parts: repeat(reader.u16be(), MAX_PARTS, () => reader.u64be()),
+        parts: repeat(reader.u16be(), MAX_BUCKETS, () => reader.u64be()),
       };
     case 'tell': {
       const hasMore = reader.u8() === 1;
       const roster = reader.bytes(reader.u32be());
       const hosts = repeat(reader.u16be(), MAX_HOSTS, () => readHost(reader));
-      // More would keep the main thread busy.
-      countUpTo(hosts.filter(({ vote }) => vote !== null).length, MAX_VOTES);
+      // Limit the number of votes, because verifying their signatures blocks the main thread.
+      checkCount(hosts.filter(({ vote }) => vote !== null).length, MAX_VOTES);
       return { kind, hasMore, roster: roster.length === 0 ? null : roster, hosts };
     }
     case 'refuse':
       return { kind, reason: REFUSALS[reader.u8()] ?? 'new-password' };
     default:
-      throw new DecodeError('members-message', `unknown message ${code} about members`);
+      throw new DecodeError('members-message', `unknown membership message type ${code}`);
   }
 }
 
-/** @param count 0: as many as fit the hosts */
+/**
+ * Divides the members into buckets and returns the digest of each bucket.
+ * @param count The number of buckets, or 0 to derive it from the number of members.
+ */
 export function partsOf(
   hosts: ReadonlyMap<string, { readonly digest: bigint }>,
   count = 0,
 ): readonly bigint[] {
-  const fitting = Math.min(MAX_PARTS, Math.ceil(hosts.size / HOSTS_PER_PART));
+  const fitting = Math.min(MAX_BUCKETS, Math.ceil(hosts.size / HOSTS_PER_BUCKET));
   const wanted = Math.max(1, count || fitting);
   const parts = new Array<bigint>(wanted).fill(0n);
   for (const [id, { digest }] of hosts) {
-    const at = partOf(id, wanted);
-    parts[at] = (parts[at] ?? 0n) ^ digest;
+    const index = partOf(id, wanted);
+    parts[index] = (parts[index] ?? 0n) ^ digest;
   }
   return parts;
 }
@@ -138,11 +153,11 @@ export const partOf = (id: string, count: number): number =>
   Math.floor((placeOf(id) * count) / 2 ** 32);
 
 function repeat<T>(count: number, limit: number, read: () => T): T[] {
-  countUpTo(count, limit);
+  checkCount(count, limit);
   return Array.from({ length: count }, read);
 }
 
-function countUpTo(count: number, limit: number): void {
+function checkCount(count: number, limit: number): void {
   if (count <= limit) return;
-  throw new DecodeError('members-message', `a message about members has ${count} entries`);
+  throw new DecodeError('members-message', `a membership message has too many entries (${count})`);
 }

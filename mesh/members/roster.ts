@@ -1,16 +1,17 @@
 /**
- * A roster: the list of all members and the secret that only they know, which is the password of
- * the network. To remove a host is to write a roster without it. It says which ones it replaces by
- * their tags, and only who knew their secrets can name these. So a removed host, which doesn't get
- * the new roster, can't replace it.
+ * Defines the membership list, which holds all members and a secret that only they know. The secret
+ * is the changeable part of the network password. A host is removed by writing a list that excludes
+ * it. Each list identifies the lists that it replaces by their tags, and computing a tag requires
+ * the list's secret. A removed host never receives the new list, so it cannot replace it.
  *
  *   number u48 ‖ secret 32
- *   ‖ count u16, for each replaced roster: number u48 ‖ tag 16             by number, at most 256
- *   ‖ count u32, for each member: name 6 ‖ id 16
- *   ‖ count u16, for each removed host: name 6 ‖ id 16 ‖ by whom 6 ‖ number u48        likewise
+ *   ‖ count u16, for each replaced list: number u48 ‖ tag 16          sorted by number, at most 256
+ *   ‖ count u32, for each member: name 6 ‖ ID 16
+ *   ‖ count u16, for each removed host: name 6 ‖ ID 16 ‖ removed by 6 ‖ number u48      at most 256
  *   ‖ author: name 6 ‖ public key 64 ‖ signature 64
  *
- * The id covers all but the last line, so hosts that join two rosters in the same way agree on it.
+ * The list ID covers everything except the author, so hosts that merge two lists in the same way
+ * compute the same ID.
  */
 import { createHash, createHmac } from 'node:crypto';
 import { ByteReader, ByteWriter, concatBytes, fromHex, toHex, utf8 } from '../../core/bytes.js';
@@ -43,57 +44,63 @@ const TAG_LABEL = utf8('weave-net 3 replaced');
 export interface Removed {
   readonly name: PeerName;
   readonly by: PeerName;
-  /** Of the roster that removed it. */
+  /** The number of the membership list that removed the host. */
   readonly number: number;
 }
 
 export interface RosterContent {
-  /** Higher than those of all that it replaces, so there are no circles. */
+  /**
+   * The list's sequence number. It is higher than that of every list it replaces, which rules out
+   * cycles.
+   */
   readonly number: number;
   readonly secret: Uint8Array;
-  /** Numbers by tag. */
+  /** The numbers of the lists that this list replaces, by tag. */
   readonly replaced: ReadonlyMap<string, number>;
-  /** Names by id. */
+  /** The members' peer names, by host ID. */
   readonly members: ReadonlyMap<string, PeerName>;
-  /** By id. */
+  /** The removed hosts, by host ID. */
   readonly removed: ReadonlyMap<string, Removed>;
 }
 
 export interface Roster extends RosterContent {
-  /** 32 hex digits: a hash of the content. Not secret. */
+  /** A hash of the list's content, as 32 hex digits. It is not secret. */
   readonly id: string;
-  /** 32 hex digits that only those who know the secret can make. */
+  /** A value of 32 hex digits that can only be computed from the list's secret. */
   readonly tag: string;
-  /** Stands for the tag where others may read it. 16 hex digits. */
+  /**
+   * A hash of the tag (16 hex digits), which identifies the list in messages that non-members might
+   * read.
+   */
   readonly alias: string;
-  /** Of this one and those that it replaces. */
+  /** The aliases of this list and of all lists that it replaces. */
   readonly aliases: ReadonlySet<string>;
-  /** Id of the host; empty: the password with which the network began. */
+  /** The ID of the host that wrote the list, or an empty string for the network's initial list. */
   readonly author: string;
-  /** As it travels; empty for the one without an author. */
+  /** The list's wire encoding. It is empty for the initial list. */
   readonly bytes: Uint8Array;
 }
 
-/** What a network has before anybody was removed. */
+/** Creates the empty membership list with which a network starts. */
 export function firstRoster(secret: Uint8Array): Roster {
-  const nothing = { members: new Map(), replaced: new Map(), removed: new Map() };
-  const content = { ...nothing, number: 0, secret };
-  const id = firstIdOf(tagOf(secret));
+  const empty = { members: new Map(), replaced: new Map(), removed: new Map() };
+  const content = { ...empty, number: 0, secret };
+  const id = firstIdOf(computeTag(secret));
   return complete(content, { id, author: '', bytes: new Uint8Array() });
 }
 
 export function writeRoster(content: RosterContent, name: PeerName, hostKey: HostKey): Roster {
   const { number, secret, members } = content;
-  const replaced = newest(content.replaced, (of) => of, MAX_REPLACED);
-  const removed = newest(content.removed, (one) => one.number, MAX_REMOVED);
+  const replaced = keepNewest(content.replaced, (of) => of, MAX_REPLACED);
+  const removed = keepNewest(content.removed, (removal) => removal.number, MAX_REMOVED);
   const writer = new ByteWriter(512 + members.size * MEMBER_BYTES).u48be(number).bytes(secret);
   writer.u16be(replaced.size);
   for (const [tag, of] of replaced) writer.u48be(of).bytes(fromHex(tag));
   writer.u32be(members.size);
   for (const [id, member] of members) writer.u48be(member).bytes(fromHex(id));
   writer.u16be(removed.size);
-  for (const [id, one] of removed) {
-    writer.u48be(one.name).bytes(fromHex(id)).u48be(one.by).u48be(one.number);
+  for (const [id, removal] of removed) {
+    writer.u48be(removal.name).bytes(fromHex(id)).u48be(removal.by).u48be(removal.number);
   }
   const list = writer.finish();
   const unsigned = new ByteWriter().bytes(list).u48be(name).bytes(hostKey.publicKey).finish();
@@ -102,68 +109,84 @@ export function writeRoster(content: RosterContent, name: PeerName, hostKey: Hos
   return complete({ ...content, replaced, removed }, { id: shortHash(list), author, bytes });
 }
 
-/** Takes some milliseconds for thousands of members. @throws {DecodeError} */
+/**
+ * Decodes a membership list and verifies its signature. This takes a few milliseconds for thousands
+ * of members.
+ * @throws {DecodeError} If the list is malformed or its signature is invalid.
+ */
 export function readRoster(bytes: Uint8Array, isSigned: SignatureCheck = isSignedBy): Roster {
   const reader = new ByteReader(bytes);
   const number = reader.u48be();
   const secret = reader.bytes(NETWORK_SECRET_BYTES).slice();
   const replaced = new Map<string, number>();
-  for (let left = countUpTo(reader.u16be(), MAX_REPLACED, 'replaced rosters'); left > 0; left--) {
+  for (let left = checkCount(reader.u16be(), MAX_REPLACED, 'replaced lists'); left > 0; left--) {
     const of = reader.u48be();
     replaced.set(toHex(reader.bytes(TAG_BYTES)), of);
   }
   const members = new Map<string, PeerName>();
-  for (let left = countUpTo(reader.u32be(), MAX_PEERS, 'members'); left > 0; left--) {
+  for (let left = checkCount(reader.u32be(), MAX_PEERS, 'members'); left > 0; left--) {
     const name = reader.u48be() as PeerName;
     members.set(toHex(reader.bytes(HOST_ID_BYTES)), name);
   }
   const removed = new Map<string, Removed>();
-  for (let left = countUpTo(reader.u16be(), MAX_REMOVED, 'removed hosts'); left > 0; left--) {
+  for (let left = checkCount(reader.u16be(), MAX_REMOVED, 'removed hosts'); left > 0; left--) {
     const name = reader.u48be() as PeerName;
     const id = toHex(reader.bytes(HOST_ID_BYTES));
     const by = reader.u48be() as PeerName;
     removed.set(id, { name, by, number: reader.u48be() });
   }
-  // Newer routers may add fields here. Id and signature cover them, and they travel on in `bytes`.
+  // Later versions may add fields here. The ID and the signature cover those fields, and `bytes`
+  // preserves them when the list is forwarded.
   const extensionBytes = Math.max(0, reader.remaining - AUTHOR_BYTES);
-  reader.bytes(countUpTo(extensionBytes, MAX_EXTENSION_BYTES, 'unknown bytes'));
+  reader.bytes(checkCount(extensionBytes, MAX_EXTENSION_BYTES, 'extension bytes'));
   const id = shortHash(bytes.subarray(0, reader.offset));
   const name = reader.u48be() as PeerName;
   const publicKey = reader.bytes(HOST_KEY_BYTES);
   const unsigned = bytes.subarray(0, reader.offset);
   if (!isSigned(publicKey, reader.rest(), LABEL, unsigned)) {
-    throw new DecodeError('roster-invalid', 'a list of members is not signed by its author');
+    throw new DecodeError('roster-invalid', 'the membership list has an invalid signature');
   }
   const author = toHex(computeHostId(name, publicKey));
   const content = { number, secret, replaced, members, removed };
   return complete(content, { id, author, bytes: bytes.slice() });
 }
 
-/** The author of the first one knew the secret of the other, and wrote it later. */
+/**
+ * Returns whether list `a` replaces list `b`: `a` has a higher number, and its author knew the
+ * secret of `b`.
+ */
 export const replaces = (a: Roster, b: Roster): boolean =>
   a.number > b.number && (a.replaced.has(b.tag) || a.tag === b.tag);
 
-/** The latest that both replace, or are. */
+/**
+ * Returns the number of the last common ancestor of two membership lists, which may be one of the
+ * two.
+ */
 export function commonNumber(a: Roster, b: Roster): number {
   if (a.tag === b.tag) return Math.min(a.number, b.number);
   const shared = [...a.replaced].filter(([tag]) => tag === b.tag || b.replaced.has(tag));
   return Math.max(0, b.replaced.get(a.tag) ?? 0, ...shared.map(([, number]) => number));
 }
 
-/** The host follows this one, or has followed it, or one that it replaces. */
+/**
+ * Returns whether a vote supports the given list. It does if the voter has adopted that list, or
+ * currently uses a list that it replaces.
+ */
 export const isFor = (vote: Vote, { alias, aliases }: Roster): boolean =>
   vote.follows.includes(alias) || aliases.has(vote.follows[0] ?? '');
 
 /**
- * Hosts that know two rosters write the same one in their place. Of the second one only the
- * removals count, if members of the first one have made them.
+ * Merges two conflicting membership lists deterministically. The result has the members of the
+ * first list. The second list contributes only the removals that were made by members of the first
+ * list.
  */
 export function joinRosters(first: Roster, second: Roster): RosterContent {
   const names = new Set(first.members.values());
   const others = [...second.removed].filter(([, { by }]) => names.has(by));
   const removed = new Map([...first.removed, ...others]);
   const members = new Map([...first.members].filter(([id]) => !removed.has(id)));
-  // Who knows both secrets may be out by the other one of two ways to join them.
+  // Include the members in the new secret. A host that knows both old secrets may be excluded by
+  // only one of the two merge orders, and the two results must not share a secret.
   const secrets = [toHex(first.secret), toHex(second.secret)].sort();
   const joined = createHash('sha256').update('weave-net 3 joined').update(secrets.join());
   joined.update([...members.keys()].sort().join());
@@ -176,16 +199,19 @@ export function joinRosters(first: Roster, second: Roster): RosterContent {
   };
 }
 
-/** For a roster that replaces this one. */
+/** Returns the `replaced` map for a successor of the given list. */
 export const replacedBy = ({ replaced, tag, number }: Roster): ReadonlyMap<string, number> =>
   new Map([...replaced, [tag, number]]);
 
-/** Whether all that were removed since are still named. */
+/**
+ * Returns whether `removed` still contains every host that was removed after the list with the
+ * given number.
+ */
 export const reachesBackTo = (number: number, removed: ReadonlyMap<string, Removed>): boolean =>
-  removed.size < MAX_REMOVED || [...removed.values()].some((one) => one.number <= number);
+  removed.size < MAX_REMOVED || [...removed.values()].some((removal) => removal.number <= number);
 
-/** The entries with the highest numbers, in an order that doesn't depend on theirs. */
-function newest<T>(
+/** Returns up to `limit` entries with the highest numbers, in a deterministic order. */
+function keepNewest<T>(
   entries: ReadonlyMap<string, T>,
   numberOf: (entry: T) => number,
   limit: number,
@@ -197,23 +223,26 @@ function newest<T>(
 }
 
 function complete(content: RosterContent, rest: Pick<Roster, 'id' | 'author' | 'bytes'>): Roster {
-  const tag = tagOf(content.secret);
-  const aliases = new Set([...content.replaced.keys(), tag].map(aliasOf));
-  return { ...content, ...rest, tag, alias: aliasOf(tag), aliases };
+  const tag = computeTag(content.secret);
+  const aliases = new Set([...content.replaced.keys(), tag].map(computeAlias));
+  return { ...content, ...rest, tag, alias: computeAlias(tag), aliases };
 }
 
-/** Of the roster that a host follows while it knows nothing but the password. */
+/**
+ * Returns the ID of the initial membership list for a tag. A host uses that list while it knows
+ * only the network password.
+ */
 export const firstIdOf = (tag: string): string => shortHash(fromHex(tag));
 
-const tagOf = (secret: Uint8Array): string =>
+const computeTag = (secret: Uint8Array): string =>
   toHex(createHmac('sha256', secret).update(TAG_LABEL).digest().subarray(0, TAG_BYTES));
 
-const aliasOf = (tag: string): string => shortHash(fromHex(tag)).slice(0, 2 * ALIAS_BYTES);
+const computeAlias = (tag: string): string => shortHash(fromHex(tag)).slice(0, 2 * ALIAS_BYTES);
 
 const shortHash = (bytes: Uint8Array): string =>
   toHex(createHash('sha256').update(bytes).digest().subarray(0, 16));
 
-function countUpTo(count: number, limit: number, what: string): number {
+function checkCount(count: number, limit: number, what: string): number {
   if (count <= limit) return count;
-  throw new DecodeError('roster-invalid', `a list of members has ${count} ${what}`);
+  throw new DecodeError('roster-invalid', `the membership list has too many ${what} (${count})`);
 }

@@ -27,11 +27,11 @@ export interface NatCandidate extends Endpoint {
 
 const MAX_CANDIDATES = 8;
 /**
- * Maximum number of ports per address. A NAT may use several, but allowing more would let a peer
- * direct our probes at a third party.
+ * Maximum number of candidate ports per IP address. A NAT may use more ports, but a higher limit
+ * would let a peer aim a flood of probes at a third party.
  */
 const MAX_PORTS = 2;
-const SEEN = 1;
+const OBSERVED = 1;
 const IPV6 = 2;
 
 /** Unspecified, loopback, multicast and reserved ranges, which never identify a remote host. */
@@ -56,13 +56,13 @@ export function localCandidates(
   observations: Iterable<AddressObservation>,
 ): readonly NatCandidate[] {
   const found = new Map<string, NatCandidate>();
-  const add = (endpoint: Endpoint, isSeen: boolean): void => {
+  const add = (endpoint: Endpoint, isObserved: boolean): void => {
     const text = formatEndpoint(endpoint);
     const ports = [...found.values()].filter(({ ip }) => ip === endpoint.ip).length;
-    // A NAT may use a different port for each neighbour, but the peer tries at most MAX_PORTS of
-    // them.
+    // Limit the ports per address. A NAT may use a different port for each neighbour, but the peer
+    // tries at most MAX_PORTS.
     if (found.has(text) || ports >= MAX_PORTS || found.size >= MAX_CANDIDATES) return;
-    found.set(text, { ...endpoint, isObserved: isSeen });
+    found.set(text, { ...endpoint, isObserved });
   };
   const all = [...observations];
   for (const { seen } of all) if (seen !== null) add(seen, true);
@@ -72,8 +72,8 @@ export function localCandidates(
 
 export function writeCandidates(candidates: readonly NatCandidate[]): Uint8Array {
   const writer = new ByteWriter().u8(candidates.length);
-  for (const { ip, port, isObserved: isSeen } of candidates) {
-    writer.u8((isSeen ? SEEN : 0) | (isIpv6(ip) ? IPV6 : 0)).bytes(ipBytes(ip));
+  for (const { ip, port, isObserved } of candidates) {
+    writer.u8((isObserved ? OBSERVED : 0) | (isIpv6(ip) ? IPV6 : 0)).bytes(ipBytes(ip));
     writer.u16be(port);
   }
   return writer.finish();
@@ -85,37 +85,39 @@ export function writeCandidates(candidates: readonly NatCandidate[]): Uint8Array
  */
 export function readCandidates(reader: ByteReader): readonly NatCandidate[] {
   const count = reader.u8();
-  if (count > MAX_CANDIDATES) throw new DecodeError('pair-candidates', `${count} endpoints`);
+  if (count > MAX_CANDIDATES)
+    throw new DecodeError('pair-candidates', `too many NAT traversal candidates (${count})`);
   return Array.from({ length: count }, () => {
     const flags = reader.u8();
     const ip = ipFromBytes(reader.bytes((flags & IPV6) === 0 ? 4 : 16));
-    return { ip, port: reader.u16be(), isObserved: (flags & SEEN) !== 0 };
+    return { ip, port: reader.u16be(), isObserved: (flags & OBSERVED) !== 0 };
   });
 }
 
 /**
- * Returns the peer's candidates that are worth probing. Private addresses are skipped unless both
- * hosts share a public address, because they would reach unrelated hosts.
- * @param isOwn Whether an address belongs to the overlay.
+ * Returns the peer's NAT traversal candidates that are worth probing. Private addresses could
+ * belong to unrelated hosts, so they are skipped unless both hosts are behind the same public
+ * address.
+ * @param isOverlayAddress Returns whether an address belongs to the overlay network.
  */
 export function usableCandidates(
-  theirs: readonly NatCandidate[],
-  ours: readonly NatCandidate[],
-  isOwn: (ip: Ip) => boolean,
+  remoteCandidates: readonly NatCandidate[],
+  hostCandidates: readonly NatCandidate[],
+  isOverlayAddress: (ip: Ip) => boolean,
 ): readonly Endpoint[] {
-  const observedEndpoint = new Set(
-    ours.filter(({ isObserved: isSeen }) => isSeen).map(({ ip }) => ip),
+  const observedIps = new Set(
+    hostCandidates.filter(({ isObserved }) => isObserved).map(({ ip }) => ip),
   );
-  const isBehindSameNat = theirs.some(
-    ({ isObserved: isSeen, ip }) => isSeen && observedEndpoint.has(ip),
+  const isBehindSameNat = remoteCandidates.some(
+    ({ isObserved, ip }) => isObserved && observedIps.has(ip),
   );
   const ports = new Map<Ip, number>();
-  return theirs.filter((candidate) => {
-    const { ip, isObserved: isSeen } = candidate;
+  return remoteCandidates.filter((candidate) => {
+    const { ip, isObserved } = candidate;
     const count = ports.get(ip) ?? 0;
     ports.set(ip, count + 1);
-    const isReachable = isSeen || isBehindSameNat || !isPrivate(ip);
-    return isReachable && isValidRemote(candidate, isOwn) && count < MAX_PORTS;
+    const isReachable = isObserved || isBehindSameNat || !isPrivate(ip);
+    return isReachable && isValidRemote(candidate, isOverlayAddress) && count < MAX_PORTS;
   });
 }
 
@@ -125,24 +127,28 @@ export function usableCandidates(
  */
 export const alternativeEndpoints = (
   remote: Ip,
-  theirs: readonly Endpoint[],
-  isOwn: (ip: Ip) => boolean,
+  remoteCandidates: readonly Endpoint[],
+  isOverlayAddress: (ip: Ip) => boolean,
 ): readonly Endpoint[] =>
-  theirs.filter((endpoint) => {
+  remoteCandidates.filter((endpoint) => {
     const { ip } = endpoint;
-    return ip !== remote && (isPrivate(remote) || !isPrivate(ip)) && isValidRemote(endpoint, isOwn);
+    return (
+      ip !== remote &&
+      (isPrivate(remote) || !isPrivate(ip)) &&
+      isValidRemote(endpoint, isOverlayAddress)
+    );
   });
 
 /**
  * Returns a neighbour's public IPv4 address for advertising to other peers, or null if it has none.
  */
-export const publicIpv4 = (theirs: readonly Endpoint[]): Ip | null =>
-  theirs.find(({ ip }) => !isIpv6(ip) && !isPrivate(ip) && !isLinkLocal({ address: ip }))?.ip ??
-  null;
+export const publicIpv4 = (remoteCandidates: readonly Endpoint[]): Ip | null =>
+  remoteCandidates.find(({ ip }) => !isIpv6(ip) && !isPrivate(ip) && !isLinkLocal({ address: ip }))
+    ?.ip ?? null;
 
-function isValidRemote({ ip, port }: Endpoint, isOwn: (ip: Ip) => boolean): boolean {
+function isValidRemote({ ip, port }: Endpoint, isOverlayAddress: (ip: Ip) => boolean): boolean {
   const isNonUnicast = NON_UNICAST_RANGES.some((network) => cidrContains(network, ip));
-  return port > 0 && !isNonUnicast && !isLinkLocal({ address: ip }) && !isOwn(ip);
+  return port > 0 && !isNonUnicast && !isLinkLocal({ address: ip }) && !isOverlayAddress(ip);
 }
 
 /**
@@ -150,6 +156,6 @@ function isValidRemote({ ip, port }: Endpoint, isOwn: (ip: Ip) => boolean): bool
  * NAT.
  */
 export function isSymmetricNat(candidates: readonly NatCandidate[]): boolean {
-  const seen = candidates.filter(({ isObserved: isSeen }) => isSeen);
+  const seen = candidates.filter(({ isObserved }) => isObserved);
   return seen.some((a) => seen.some((b) => a.ip === b.ip && a.port !== b.port));
 }

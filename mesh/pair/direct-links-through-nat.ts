@@ -7,12 +7,12 @@
  *                  ▲                             │ 3 s timeout                            │
  *                  └──────── next key ───────────┴──── link lost: request a new key ──────┘
  *
- * A direct link is an overlay connection without a session. Control messages that would normally
+ * A direct link is a transport connection without a session. Control messages that would normally
  * use TCP are sent as unicast gossip on a dedicated channel. `epoch` identifies the key that the
  * link started with:
  *
  *   0 ‖ epoch u8                                                  go
- *   1 ‖ epoch u8 ‖ number u32be ‖ tag u8 ‖ message ‖ MAC 16       overlay control message
+ *   1 ‖ epoch u8 ‖ number u32be ‖ tag u8 ‖ message ‖ MAC 16       transport control message
  *   2 ‖ epoch u8 ‖ number u32be ‖ newer epoch u8 ‖ MAC 16         ready to decrypt with that key
  *   3 ‖ epoch u8 ‖ number u32be ‖ 0 ‖ MAC 16                      close the link
  *
@@ -62,15 +62,16 @@ const UNUSED_MS = 5 * 60_000;
 const KEY_REQUEST_INTERVAL_MS = 1_000;
 const MAX_PAIRS = 200;
 /**
- * Per-peer and global rate limits on attempts, each of which sends a few dozen datagrams, possibly
- * to a third party. A successful attempt to a single address is refunded. The global burst covers a
- * full mesh (`--eager`), because both ends of a pair must be able to try at the same time.
+ * Per-peer and global rate limits on hole punching attempts. Each attempt sends a few dozen
+ * datagrams, possibly to a third party. A successful attempt to a single address does not count.
+ * The global burst is large enough for a full mesh (`--eager`), because both ends of a pair must be
+ * able to try at the same time.
  */
 const ATTEMPTS = { capacity: 3, refillMs: 30_000 };
 const ALL_ATTEMPTS = { capacity: 50, refillMs: 200 };
 /**
- * Rate limit on retries triggered by a change of observed address, which neighbours can report at
- * will.
+ * Rate limit on retries that are triggered by a change in this host's observed address. A neighbour
+ * could otherwise force retries by reporting false changes.
  */
 const ADDRESS_CHANGE_RATE = { capacity: 10, refillMs: 10_000 };
 
@@ -82,7 +83,10 @@ interface Link {
   /** Whether the attempt probed only one IP address. */
   readonly isSingleAddress: boolean;
   state: 'waiting' | 'trying' | 'open';
-  /** The deadline for the current state: when to start, time out or rekey. */
+  /**
+   * The deadline for the current state, at which the link starts hole punching, times out or
+   * rekeys.
+   */
   dueAtMs: number;
   /** Sequence numbers of the last control messages sent and received. */
   sent: number;
@@ -95,7 +99,7 @@ interface Link {
 
 interface Pair {
   link: Link | null;
-  /** When traffic with this peer was last seen. */
+  /** The time at which traffic with this peer was last seen. */
   activeMs: number;
   failures: number;
   /** End of the backoff period. Until then, only changed candidates trigger another attempt. */
@@ -103,7 +107,7 @@ interface Pair {
   /** The serialised local and remote candidates of the last attempt. */
   ours: string;
   theirs: string;
-  /** When to request the next key, or null to wait until traffic needs one. */
+  /** The time at which to request the next key, or null to wait until traffic requires a key. */
   requestAtMs: number | null;
   /** The likely cause if the last attempt failed, or null if no attempt has been made. */
   fault: HolePunchFailure | null;
@@ -134,7 +138,7 @@ export interface DirectLinksDeps {
   /** Whether there is a regular session with the peer, which makes a direct link unnecessary. */
   readonly hasSession: (peer: PeerName) => boolean;
   /** Whether an address belongs to the overlay, which must not be tunnelled over itself. */
-  readonly isOwn: (ip: Ip) => boolean;
+  readonly isOverlayAddress: (ip: Ip) => boolean;
   /** Called when the set of open links changes. */
   readonly onChange: () => void;
   readonly count: (event: string) => void;
@@ -191,7 +195,8 @@ export class DirectLinks implements PartialGossipChannel {
       return;
     }
     if (JSON.stringify(this.#deps.candidates()) !== JSON.stringify(ours)) {
-      // Our candidates have changed since the key request, so request another key.
+      // The local candidates have changed since the key request, so repeat the exchange to send the
+      // new ones.
       pair.requestAtMs = nowMs;
       return;
     }
@@ -199,7 +204,10 @@ export class DirectLinks implements PartialGossipChannel {
     const isNew = pair.ours !== tried.ours || pair.theirs !== tried.theirs;
     if (isNew) Object.assign(pair, tried, { failures: 0 });
     else if (nowMs < pair.backoffUntilMs) return;
-    const endpoints = inCommonFamilies(usableCandidates(theirs, ours, this.#deps.isOwn), ours);
+    const endpoints = inCommonFamilies(
+      usableCandidates(theirs, ours, this.#deps.isOverlayAddress),
+      ours,
+    );
     if (endpoints.length === 0) return;
     if (!pair.attempts.tryTake(nowMs) || !this.#attempts.tryTake(nowMs)) {
       pair.requestAtMs = nowMs + RETRY_MS;
@@ -212,8 +220,8 @@ export class DirectLinks implements PartialGossipChannel {
   }
 
   /**
-   * Retries immediately with unconnected peers if this host's candidates have changed since the
-   * last attempt.
+   * Immediately retries hole punching to unconnected peers if this host's NAT traversal candidates
+   * have changed since the last attempt.
    */
   handleSeen(nowMs: number): void {
     const ours = JSON.stringify(this.#deps.candidates());
@@ -260,7 +268,7 @@ export class DirectLinks implements PartialGossipChannel {
     else this.#deps.overlays.handleControl(link.connId, tag, message, nowMs);
   }
 
-  /** Handles an overlay action. Returns false if the action does not belong to a direct link. */
+  /** Handles a transport action. Returns false if the action does not belong to a direct link. */
   handleOverlay(action: OverlaySwitchAction, nowMs: number): boolean {
     if (!('connId' in action) || action.connId >= 0) return false;
     const link = this.#links.get(action.connId);
@@ -277,7 +285,7 @@ export class DirectLinks implements PartialGossipChannel {
       const atMs = Math.min(
         ...[link?.dueAtMs ?? Infinity, requestAtMs ?? Infinity, activeMs + UNUSED_MS],
       );
-      next = earliestTimeout(next, { atMs, reason: 'direct links' });
+      next = earliestTimeout(next, { atMs, reason: 'direct link maintenance' });
     }
     return next;
   }
@@ -357,8 +365,8 @@ export class DirectLinks implements PartialGossipChannel {
     link.state = 'open';
     link.dueAtMs = nowMs + RENEW_MS;
     pair.failures = 0;
-    // Refund the attempt only if it probed a single address. Otherwise a peer could list a third
-    // party's address next to its own and trigger unlimited probes.
+    // Refund the rate limit token only if the attempt probed a single address. Otherwise a peer
+    // could list a third party's address along with its real one and trigger unlimited probes.
     if (link.isSingleAddress) for (const bucket of [pair.attempts, this.#attempts]) bucket.refund();
     this.#deps.count('direct-links-opened');
     this.#deps.onChange();
@@ -384,8 +392,8 @@ export class DirectLinks implements PartialGossipChannel {
   }
 
   /**
-   * Closes the link and notifies the peer, which would otherwise keep sending on it until it timed
-   * out.
+   * Closes the link and notifies the peer. Without the notification, the peer would keep sending on
+   * the link until a timeout.
    */
   #giveUp(pair: Pair): void {
     if (pair.link !== null) this.#send(pair.link, KIND.end, 0, new Uint8Array(0));
@@ -481,7 +489,7 @@ function deriveSecrets(key: Uint8Array) {
   return { sessionKey, connectionUid, macKey };
 }
 
-/** Converts a pair key epoch to the link's own key number, which starts at 1. */
+/** Converts the epoch of an end-to-end key to the direct link's key number, which starts at 1. */
 const keyNumber = (link: Link, epoch: number): number => 1 + ((epoch - link.epoch) & 0xff);
 
 /** Computes a message's MAC. The sender's name is included to prevent reflection attacks. */

@@ -43,20 +43,20 @@ const REQUEST_LIFETIME_MS = 30_000;
 /** A request is retransmitted every second for this long, and then with exponential backoff. */
 const FAST_RETRY_PERIOD_MS = 4_000;
 /**
- * How long to suppress our own requests after sending a response, because that exchange already
- * yields a key.
+ * How long to suppress local key requests after responding to the peer's request, because that
+ * exchange already yields a key.
  */
 const RESPONSE_HOLDOFF_MS = 1_000;
 /** The lowest MTU accepted from a relay, which is the IPv6 minimum (RFC 8200). */
 const MIN_MTU = 1280;
 /**
- * Maximum number of peers tracked, matching the data plane's key table. The least recently used is
- * evicted.
+ * Maximum number of peers tracked, which matches the size of the data plane's key table. The least
+ * recently used peer is evicted first.
  */
 const MAX_PEERS = 1024;
 /**
- * Rate limit on handshake messages, which take 0.2 ms each. The limit is global, because sources
- * can be spoofed.
+ * Rate limit on handshake messages, which take 0.2 ms each to process. The limit is global rather
+ * than per peer, because the source of a message can be spoofed.
  */
 const HANDSHAKE_RATE = { capacity: 200, refillMs: 5 };
 /** Per-peer rate limit on responses to authenticated requests, which take 0.8 ms each. */
@@ -70,11 +70,11 @@ interface KeyRequest {
   readonly noise: NoiseHandshake;
   readonly candidates: readonly NatCandidate[];
   readonly sinceMs: number;
-  /** When the request was last transmitted. */
+  /** The time at which the request was last transmitted. */
   sentMs: number;
 }
 
-/** The result of a completed pair key exchange. */
+/** The result of a completed end-to-end key exchange with a peer. */
 export interface PairKeyResult {
   readonly peer: PeerName;
   /** The shared secret for a direct link. */
@@ -90,9 +90,9 @@ export interface PairKeyResult {
 
 /** The state of the exchange with one peer. */
 interface Exchange {
-  /** Our outstanding request, or null if there is none. */
+  /** The outstanding local request, or null if there is none. */
   request: KeyRequest | null;
-  /** The peer's last request and our response, kept for retransmission. */
+  /** The peer's last request and the response to it, kept for retransmission. */
   answered: {
     readonly request: Uint8Array;
     readonly response: Uint8Array;
@@ -142,12 +142,12 @@ export class PairKeyExchange implements PartialGossipChannel {
    * key.
    */
   requestKey(peer: PeerName, nowMs: number): void {
-    const theirKey = this.#deps.keys.keyOf(peer);
-    if (theirKey === null) return;
+    const peerKey = this.#deps.keys.keyOf(peer);
+    if (peerKey === null) return;
     const exchange = this.#exchangeWith(peer, nowMs);
     if (exchange.answered !== null && nowMs - exchange.answered.atMs < RESPONSE_HOLDOFF_MS) return;
     if (!isPending(exchange.request, nowMs))
-      exchange.request = this.#createRequest(peer, theirKey, nowMs);
+      exchange.request = this.#createRequest(peer, peerKey, nowMs);
     const { request } = exchange;
     if (request === null) return;
     const ageMs = nowMs - request.sinceMs;
@@ -206,16 +206,19 @@ export class PairKeyExchange implements PartialGossipChannel {
       // This message is unauthenticated, but a forged one can only reduce throughput.
       if (this.#exchanges.has(destination)) this.#deps.onMtu(destination, mtu);
     } else {
-      throw new DecodeError('pair-message', `message ${kind} of ${payload.length} bytes`);
+      throw new DecodeError(
+        'pair-message',
+        `unknown end-to-end key exchange message type ${kind} (${payload.length} bytes)`,
+      );
     }
   }
 
   /**
-   * Creates a key request. Returns null if the peer's public key is invalid, which can happen
-   * because any member can vouch for a host.
+   * Creates a key request. Returns null if the peer's public key is invalid. That is possible
+   * because any member can register a key for another host.
    */
-  #createRequest(peer: PeerName, theirKey: Uint8Array, nowMs: number): KeyRequest | null {
-    const noise = this.#begin(true, peer, theirKey);
+  #createRequest(peer: PeerName, peerKey: Uint8Array, nowMs: number): KeyRequest | null {
+    const noise = this.#begin(true, peer, peerKey);
     const candidates = this.#deps.candidates();
     const payload = concatBytes(Uint8Array.of(this.#hasAegis ? 1 : 0), writeCandidates(candidates));
     try {
@@ -230,8 +233,8 @@ export class PairKeyExchange implements PartialGossipChannel {
 
   #handleRequest(request: Uint8Array, peer: PeerName, nowMs: number): void {
     const { keys, count, onKey } = this.#deps;
-    const theirKey = keys.keyOf(peer);
-    if (theirKey === null) {
+    const peerKey = keys.keyOf(peer);
+    if (peerKey === null) {
       // The peer's identity may not have arrived yet. The peer will retry in a second.
       count('pair-request-from-unknown-host');
       return;
@@ -243,13 +246,13 @@ export class PairKeyExchange implements PartialGossipChannel {
       return;
     }
     if (this.#self < peer && isPending(exchange.request, nowMs)) {
-      // Our request wins the tie. Retransmit it in case it was lost, so that the peer drops its own
-      // request.
+      // Both hosts sent a request, and the local request takes precedence. Retransmit it in case it
+      // was lost, so that the peer abandons its request.
       this.sender.unicast(peer, exchange.request.message);
       return;
     }
     if (!this.#allows(this.#checks, nowMs)) return;
-    const noise = this.#begin(false, peer, theirKey);
+    const noise = this.#begin(false, peer, peerKey);
     const reader = new ByteReader(noise.read(request.subarray(1)));
     const hasAegis = (reader.u8() & 1) === 1 && this.#hasAegis;
     const theirs = readCandidates(reader);
@@ -277,9 +280,9 @@ export class PairKeyExchange implements PartialGossipChannel {
     const { keys, count, onKey } = this.#deps;
     const exchange = this.#exchanges.get(peer);
     const request = exchange?.request ?? null;
-    const theirKey = keys.keyOf(peer);
+    const peerKey = keys.keyOf(peer);
     // Ignore duplicate responses, which retransmitted requests can cause.
-    if (exchange === undefined || request === null || theirKey === null) return;
+    if (exchange === undefined || request === null || peerKey === null) return;
     if (!this.#allows(this.#checks, nowMs)) return;
     const reader = new ByteReader(request.noise.read(response.subarray(1)));
     const cipher = CIPHERS[reader.u8()] ?? CIPHERS[0];
@@ -295,15 +298,15 @@ export class PairKeyExchange implements PartialGossipChannel {
     this.#deps.onPaired({ peer, linkKey, epoch, cipher, roundTripMs, ours, theirs }, nowMs);
   }
 
-  #begin(initiator: boolean, peer: PeerName, theirKey: Uint8Array): NoiseHandshake {
+  #begin(initiator: boolean, peer: PeerName, peerKey: Uint8Array): NoiseHandshake {
     const { keys, random } = this.#deps;
     const { hostKey } = keys;
-    const ids = [computeHostId(this.#self, hostKey.publicKey), computeHostId(peer, theirKey)];
+    const ids = [computeHostId(this.#self, hostKey.publicKey), computeHostId(peer, peerKey)];
     return new NoiseHandshake(KK_PATTERN, {
       initiator,
       prologue: concatBytes(utf8('pair'), ...(initiator ? ids : ids.reverse())),
       localStatic: hostKey.agreement,
-      remoteStatic: agreementPublicKey(theirKey),
+      remoteStatic: agreementPublicKey(peerKey),
       random,
     });
   }
@@ -321,7 +324,8 @@ export class PairKeyExchange implements PartialGossipChannel {
       request: null,
       answered: null,
       answers: new TokenBucket(RESPONSE_RATE, nowMs),
-      // Start at a random epoch, because the peer may still have keys from before our restart.
+      // Start at a random epoch, because the peer may still have keys from before this router
+      // restarted.
       epoch: this.#deps.random.bytes(1)[0] as number,
     };
     this.#exchanges.set(peer, exchange);

@@ -1,8 +1,8 @@
 /**
- * Manages peers that have no session with this router, so that their traffic is relayed. The two
+ * Manages peers whose traffic is relayed because they have no session with this router. The two
  * hosts negotiate an end-to-end key (pair-key-exchange.ts) and try to establish a direct link
- * (direct-links-through-nat.ts). Both affect forwarding, so forwarding tables pass through here on
- * their way to the data plane.
+ * (direct-links-through-nat.ts). Keys and direct links both affect forwarding, so this class amends
+ * the forwarding tables before they reach the data plane.
  */
 import { parseEndpoint } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
@@ -21,7 +21,7 @@ export interface RelayedPeersDeps {
   readonly sessions: SessionTable;
   /** Increments the counter for an event. */
   readonly count: (event: string) => void;
-  /** Called when the direct link closes to a peer that has already left the topology. */
+  /** Called when a direct link closes and its peer has already left the topology. */
   readonly onUnlinked: (peer: PeerName) => void;
 }
 
@@ -51,7 +51,7 @@ export class RelayedPeers {
    * Returns true if a neighbour observes a source address that is not local, which indicates NAT.
    */
   isBehindNat(): boolean {
-    const seen = this.#candidates().filter(({ isObserved: isSeen }) => isSeen);
+    const seen = this.#candidates().filter(({ isObserved }) => isObserved);
     const own = new Set(this.#observations().map(({ local }) => local));
     return seen.some(({ ip }) => !own.has(ip));
   }
@@ -70,7 +70,10 @@ export class RelayedPeers {
     this.direct?.review((peer) => this.#options.members?.keyOf(peer) != null);
   }
 
-  /** Handles a neighbour's report of our observed address, which can change when a NAT restarts. */
+  /**
+   * Handles a neighbour's report of this host's public address, which can change when a NAT
+   * restarts.
+   */
   handleSeen(nowMs: number): void {
     this.direct?.handleSeen(nowMs);
   }
@@ -104,14 +107,14 @@ export class RelayedPeers {
   }
 
   #makeDirectLinks(): DirectLinks {
-    const { name, isOverlayAddress: isOwn = () => false } = this.#options;
+    const { name, isOverlayAddress = () => false } = this.#options;
     const { overlays, sessions, count } = this.#deps;
     return new DirectLinks(name, {
       overlays,
       want: (peer, nowMs) => this.pairing?.requestKey(peer, nowMs),
       candidates: () => this.#candidates(),
       hasSession: (peer) => sessions.byPeer(peer) !== undefined,
-      isOwn,
+      isOverlayAddress,
       onChange: () => {
         this.#setForwarding();
         this.#endLingering();
@@ -152,8 +155,8 @@ export class RelayedPeers {
   }
 
   /**
-   * Returns previously established neighbours that now have no route. Without a relay, an
-   * unreliable direct path is better than none.
+   * Returns the neighbours that were established before but now have no route. They are still sent
+   * frames directly, because an unreliable path is better than none.
    */
   #neighboursWithoutRoute(unicast: ReadonlyMap<PeerName, PeerName>): readonly PeerName[] {
     return [...this.#deps.sessions.admitted()]

@@ -14,12 +14,15 @@ import { TokenBucket } from '../../core/rate-limit.js';
 
 export const ACCEPT_BURST = 20;
 export const ACCEPT_INTERVAL_MS = 50;
-/** Maximum number of queued connections. Routers give up after waiting for 10 s. */
+/**
+ * Maximum number of inbound connections queued by the rate limiter. A connecting router gives up
+ * after 10 s, so a longer queue would not help.
+ */
 export const MAX_QUEUED_CONNECTIONS = 500;
 
 /**
- * Maximum number of bytes buffered per queued connection. Before receiving anything, a router sends
- * 7 bytes and a join client sends 1,264.
+ * Maximum number of bytes buffered per queued connection. Before it waits for a reply, a router
+ * sends 7 bytes and a `weave join` client sends 1,264.
  */
 export const MAX_EARLY_BYTES = 2048;
 
@@ -27,8 +30,8 @@ export const MAX_EARLY_BYTES = 2048;
 const MAX_SERVED = 1_024;
 
 /**
- * Minimum interval between token refunds to one host, because without a password every client is
- * admitted.
+ * Minimum interval between rate limit token refunds to one host. Without a network password every
+ * client is admitted, so unlimited refunds would defeat the rate limit.
  */
 const REFUND_INTERVAL_MS = 60_000;
 /** Maximum number of hosts tracked for refunds. Further hosts get no refund. */
@@ -49,12 +52,15 @@ interface Waiting {
 
 export class AcceptRateLimiter {
   readonly #bucket = new TokenBucket({ capacity: ACCEPT_BURST, refillMs: ACCEPT_INTERVAL_MS }, 0);
-  /** Queued connections in arrival order. BOUNDED by MAX_WAITING. */
+  /** Queued connections in arrival order. BOUNDED by MAX_QUEUED_CONNECTIONS. */
   readonly #waiting: Waiting[] = [];
   /** Source hosts, least recently served first. BOUNDED by MAX_SERVED. */
   readonly #served = new Set<string>();
   #useRoundRobin = false;
-  /** When each host last got a token refund, oldest first. BOUNDED by MAX_REFUNDED. */
+  /**
+   * The time at which each host was last refunded a rate limit token, oldest first. BOUNDED by
+   * MAX_REFUNDED.
+   */
   readonly #refunded = new Map<string, number>();
 
   get waitingCount(): number {

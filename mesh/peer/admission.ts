@@ -21,11 +21,13 @@ export interface AdmissionRequest {
   readonly nickname: string;
   readonly uid: bigint;
   readonly connectionUid: bigint;
-  /** The peer's seniority (see duplicate-peer-name.ts), or null for a legacy peer. */
+  /**
+   * The peer's uptime-based priority in name collisions (see duplicate-peer-name.ts), or null for a
+   * legacy peer.
+   */
   readonly seniorityMs: number | null;
   /**
-   * The overlays that the peer supports, or null if it announced none and only supports old-style
-   * sleeve.
+   * The transports that the peer supports, or null if it announced none, which implies sleeve only.
    */
   readonly overlays: readonly string[] | null;
   /**
@@ -64,11 +66,11 @@ export interface AdmissionView {
   } | null;
   /** Number of admitted connections, inbound and outbound. */
   readonly connectionCount: number;
-  /** The connection limit, or 0 for no limit. A peer that needs the link is admitted regardless. */
+  /** The connection limit, or 0 for no limit. The limit does not apply if `needsLink` is true. */
   readonly connLimit: number;
   /** Whether the peer has few links or no other path into the mesh. */
   readonly needsLink: boolean;
-  /** Names of the local overlays. Never empty. */
+  /** Names of the local overlay transports. Never empty. */
   readonly overlays: readonly string[];
   readonly ciphers: readonly Cipher[];
 }
@@ -87,8 +89,8 @@ export interface Admission {
 export type AdmissionDecision =
   | Admission
   /**
-   * A refusal. `closes` is the ID of an existing connection to the same peer that must also be
-   * closed.
+   * The peer is refused. `closes` is the ID of an existing connection to the same peer that must
+   * also be closed.
    */
   | { readonly type: 'refuse'; readonly reason: CloseReason; readonly closes: number | null };
 
@@ -104,11 +106,13 @@ export function decideAdmission(request: AdmissionRequest, view: AdmissionView):
 
   const { existing } = view;
   if (existing?.isLost === false && request.connectionUid >= existing.connectionUid) {
-    // With equal UIDs the ends cannot agree on a connection to keep, so both are closed.
+    // If the connection UIDs are equal, the two ends cannot agree on which connection to keep, so
+    // both connections are closed.
     const closes = request.connectionUid === existing.connectionUid ? existing.connId : null;
     return { type: 'refuse', reason: duplicateConnectionReason(request), closes };
   }
-  // An older connection to the same peer will be replaced, so it does not count.
+  // An older connection to the same peer will be replaced, so it does not count towards the
+  // connection limit.
   const remaining = view.connectionCount - (existing === null ? 0 : 1);
   if (view.connLimit > 0 && remaining >= view.connLimit && !view.needsLink) {
     const text = `connection limit reached (${view.connLimit}); traffic to this peer is relayed`;
@@ -131,17 +135,17 @@ export function duplicateConnectionReason(peer: { name: PeerName; nickname: stri
 
 function refuseIdentity(request: AdmissionRequest, view: AdmissionView): CloseReason | null {
   const { self } = view;
-  const isOwnName = request.name === self.name;
-  if (!isOwnName && !view.known && !request.mayBeUnknown) {
+  const isLocalName = request.name === self.name;
+  if (!isLocalName && !view.known && !request.mayBeUnknown) {
     return localCloseReason(
       'unknown-remote-name',
       `Found unknown remote name: ${formatPeerName(request.name)} at ${request.remoteAddr}`,
     );
   }
-  if (isOwnName && request.uid !== self.uid) {
+  if (isLocalName && request.uid !== self.uid) {
     return nameCollisionReason(request, `this host (${self.nickname}, ${request.localAddr})`);
   }
-  if (isOwnName) return localCloseReason(CONNECTED_TO_SELF, 'cannot connect to ourself');
+  if (isLocalName) return localCloseReason(CONNECTED_TO_SELF, 'cannot connect to ourself');
   if (view.topologyFull) {
     return localCloseReason('too-many-peers', 'the mesh has reached its maximum number of peers');
   }
@@ -151,18 +155,18 @@ function refuseIdentity(request: AdmissionRequest, view: AdmissionView): CloseRe
 /**
  * Returns the close reason for a peer name collision. A v3 peer resolves the collision
  * automatically by taking a new name, but a legacy peer does not.
- * @param holder A description of the other host with the same name.
+ * @param otherHost A description of the other host with the same name.
  */
 export function nameCollisionReason(
   peer: Pick<AdmissionRequest, 'name' | 'nickname' | 'remoteAddr' | 'seniorityMs'>,
-  holder: string,
+  otherHost: string,
 ): CloseReason {
-  const fault =
-    `${excerpt(peer.nickname)} (${peer.remoteAddr}) has the same peer name as ${holder}, ` +
+  const problem =
+    `${excerpt(peer.nickname)} (${peer.remoteAddr}) has the same peer name as ${otherHost}, ` +
     formatPeerName(peer.name);
   return peer.seniorityMs === null
-    ? localCloseReason('name-collision', `${fault}; start it with another --name`)
-    : localCloseReason('name-taken', `${fault}; one of the two will take another name`);
+    ? localCloseReason('name-collision', `${problem}; start it with another --name`)
+    : localCloseReason('name-taken', `${problem}; one of the two will take another name`);
 }
 
 /**
@@ -177,9 +181,9 @@ function refuseLegacyOverIpv6(request: AdmissionRequest): CloseReason | null {
 }
 
 function refuseOverlays(request: AdmissionRequest, view: AdmissionView): CloseReason | null {
-  const theirs = request.overlays ?? [OLD_STYLE_OVERLAY];
-  if (theirs.some((name) => view.overlays.includes(name))) return null;
-  const shown = excerpt(theirs.join(' '));
+  const peerOverlays = request.overlays ?? [OLD_STYLE_OVERLAY];
+  if (peerOverlays.some((name) => view.overlays.includes(name))) return null;
+  const shown = excerpt(peerOverlays.join(' '));
   return localCloseReason(
     'no-common-overlay',
     `no overlays in common with peer (theirs: ${shown}; ours: ${view.overlays.join(' ')})`,

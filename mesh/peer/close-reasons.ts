@@ -16,8 +16,8 @@ export interface CloseReason {
 }
 
 /**
- * Close code for a connection to this router itself, through a local address or reflected by an
- * attacker.
+ * Close code for a connection from this router to itself. This happens if it dials one of its local
+ * addresses, or if an attacker reflects the connection.
  */
 export const CONNECTED_TO_SELF = 'connected-to-self';
 
@@ -48,17 +48,20 @@ export type AwaitedInput =
   | 'message';
 
 /**
- * Hint for a password proof timeout, which occurs if an attacker downgrades two v3 peers to
- * protocol 2.
+ * Hint that is appended when the password proof times out. That timeout occurs if an attacker
+ * downgrades two v3 peers to protocol 2.
  */
 const PROOF_HINT =
   '; unless the peer runs Weave Net 2, the handshake may have been altered in transit';
 
-export function timeoutCloseReason(ends: ConnectionEndpoints, awaited: AwaitedInput): CloseReason {
+export function timeoutCloseReason(
+  endpoints: ConnectionEndpoints,
+  awaited: AwaitedInput,
+): CloseReason {
   const hint = awaited === 'password proof' ? PROOF_HINT : '';
   return localCloseReason(
     `${awaited.replace(' ', '-')}-timeout`,
-    `read tcp ${ends.localAddr}->${ends.remoteAddr}: i/o timeout (waiting for ${awaited}${hint})`,
+    `read tcp ${endpoints.localAddr}->${endpoints.remoteAddr}: i/o timeout (waiting for ${awaited}${hint})`,
   );
 }
 
@@ -85,7 +88,7 @@ const HINTS: Readonly<Record<SessionPhase, string>> = {
  * @param error The socket error, or null after a clean close.
  */
 export function socketCloseReason(
-  ends: ConnectionEndpoints,
+  endpoints: ConnectionEndpoints,
   error: Error | null,
   phase: SessionPhase,
 ): CloseReason {
@@ -93,7 +96,7 @@ export function socketCloseReason(
   const cause = error === null ? 'EOF' : (SOCKET_ERROR_TEXTS[errorCode(error)] ?? error.message);
   return {
     code: phase === 'header' || phase === 'introducing' ? 'closed-during-handshake' : code,
-    text: `read tcp ${ends.localAddr}->${ends.remoteAddr}: ${cause}${HINTS[phase]}`,
+    text: `read tcp ${endpoints.localAddr}->${endpoints.remoteAddr}: ${cause}${HINTS[phase]}`,
     byUs: false,
   };
 }

@@ -31,7 +31,10 @@ interface Index {
 
 export class ConfiguredPeers {
   readonly #ownPort: number;
-  /** Configured peers by their text. BOUNDED by the user's configuration. */
+  /**
+   * Configured peers, keyed by the string that the user entered. BOUNDED by the user's
+   * configuration.
+   */
   readonly #items = new Map<string, ResolvedTarget>();
   /** The cached index, or null if it must be rebuilt. */
   #index: Index | null = null;
@@ -95,7 +98,7 @@ export class ConfiguredPeers {
     const peers = [...this.#items.values()].map((item): ConfiguredPeer => {
       const port = item.port ?? this.#ownPort;
       const addresses = item.ips.map((ip) => formatEndpoint({ ip, port }));
-      // Two names may resolve to the same host.
+      // Two names may resolve to the same host. They then share one dial target.
       const known = addresses.find((address) => targets.has(address));
       const target = targets.get(known ?? '') ?? addresses[0] ?? '';
       const others = all.get(target) ?? [];

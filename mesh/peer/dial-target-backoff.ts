@@ -42,8 +42,8 @@ export class DialTarget {
    */
   readonly useless = new Set<string>();
   /**
-   * When the next attempt is due or, while attempting or connected, when the current attempt was
-   * due.
+   * The time at which the next attempt is due. While attempting or connected, it is the time at
+   * which the current attempt was due.
    */
   tryAtMs: number;
   intervalMs = INITIAL_BACKOFF_MS;

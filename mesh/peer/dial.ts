@@ -44,20 +44,23 @@ import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
  */
 const MANY_DIRECT_PEERS = 50;
 /**
- * In a network of up to this many peers, all are dialled immediately. In a larger network, peers
- * with traffic come first, then ring neighbours, then the rest. The delays give the topology time
- * to converge.
+ * In a network of up to this many peers, all peers are dialled immediately. In a larger network,
+ * peers with workload traffic are dialled first, then hash ring neighbours, then the rest. The
+ * delays give the topology time to converge.
  */
 const FEW_PEERS = 10;
 const CHOSEN_WAIT_MS = 2_000;
 const REST_WAIT_MS = 3_000;
-/** Extra delay for the peer with the higher name, which gives the other peer time to dial first. */
+/**
+ * Extra dial delay for the peer with the higher name, so that the two peers do not dial each other
+ * simultaneously.
+ */
 const HIGHER_NAME_DELAY_MS = 2_500;
 /** Head start for IPv6 when a peer is advertised with both IPv4 and IPv6 addresses. */
 const IPV4_WAIT_MS = 1_000;
 /**
- * Maximum number of targets learnt from gossip, which limits how many fake addresses a hostile peer
- * can make us dial. A mesh needs about one target per host.
+ * Maximum number of dial targets learnt from gossip. It limits how many fake addresses a hostile
+ * peer can make this router dial. A mesh needs about one target per host.
  */
 export const MAX_DISCOVERED_TARGETS = 4_096;
 
@@ -67,8 +70,8 @@ export const MAX_DISCOVERED_TARGETS = 4_096;
  */
 export const MAX_DISCOVERED_ATTEMPTS = 64;
 /**
- * Scanning the topology takes up to a microsecond per link. Pausing for one millisecond per this
- * many links bounds the CPU cost, however often connections change.
+ * The dialer pauses between topology scans for one millisecond per this many links. A scan takes up
+ * to a microsecond per link, so the pause bounds the CPU cost.
  */
 const LINKS_PER_PAUSE_MS = 250;
 
@@ -77,7 +80,7 @@ const LINKS_PER_PAUSE_MS = 250;
  * mesh.
  */
 const REFRESH_DELAY_MS = 100;
-/** The debounce delay per peer, which applies in large networks. */
+/** The debounce delay per peer in the topology. It makes the total delay grow in large networks. */
 const REFRESH_MS_PER_PEER = 1;
 const MAX_REFRESH_DELAY_MS = 1_000;
 
@@ -91,7 +94,7 @@ export interface DialerOptions {
 
 /** The mesh state that the dialer depends on. */
 export interface DialView {
-  /** Our admitted connections, inbound and outbound. */
+  /** This router's admitted connections, inbound and outbound. */
   readonly connections: Iterable<{ readonly remoteAddr: string; readonly outbound: boolean }>;
   /** Returns the alternative addresses that a neighbour has advertised. */
   readonly otherAddresses?: (peer: PeerName) => readonly string[];
@@ -147,7 +150,9 @@ export interface TargetStatus {
   readonly direct: boolean;
   /** Whether other peers report links to this address in the topology. */
   readonly isInMesh: boolean;
-  /** When the next attempt is due, or null unless the target is waiting or suspended. */
+  /**
+   * The time at which the next attempt is due, or null unless the target is waiting or suspended.
+   */
   readonly tryAtMs: number | null;
   /**
    * Why the last attempt or session failed, or null before the first attempt and while connected.
@@ -162,8 +167,8 @@ export class Dialer {
   readonly #directPeers: ConfiguredPeers;
   readonly #known = new KnownNeighbours();
   /**
-   * Targets by address. BOUNDED by the configured peers, MAX_DISCOVERED_TARGETS and the sessions of
-   * dropped targets.
+   * Dial targets by address. BOUNDED by the number of configured peers, plus
+   * MAX_DISCOVERED_TARGETS, plus any obsolete targets that still have a session.
    */
   readonly #targets = new Map<string, DialTarget>();
   /**
@@ -183,7 +188,7 @@ export class Dialer {
   #isFull = false;
   /** The earliest time at which the topology may be scanned again. */
   #earliestScanMs = Number.NEGATIVE_INFINITY;
-  /** When the next scan is due, or Infinity if nothing has changed. */
+  /** The time at which the next topology scan is due, or Infinity if nothing has changed. */
   #scanAtMs = Number.POSITIVE_INFINITY;
   /** The number of peers at the last scan. */
   #peerCount = 0;
@@ -339,7 +344,8 @@ export class Dialer {
       const isUseless =
         target.state === 'attempting' && (peer === null || reason.code === LEGACY_PEER_OVER_IPV6);
       if (isUseless) target.useless.add(address);
-      // Keep retrying slowly, because an on-path attacker may have reflected the connection.
+      // The connection reached this router itself. Keep retrying slowly, because an on-path
+      // attacker may have reflected it.
       if (reason.code === CONNECTED_TO_SELF) {
         target.intervalMs = Math.max(target.intervalMs, SELF_DIAL_BACKOFF_MS);
       }
@@ -369,7 +375,7 @@ export class Dialer {
   nextTimeout(): Timeout | null {
     const redial = this.#wakeAtMs === null ? null : { atMs: this.#wakeAtMs, reason: 'redial' };
     if (this.#scanAtMs === Number.POSITIVE_INFINITY) return redial;
-    return earliestTimeout(redial, { atMs: this.#scanAtMs, reason: 'look for targets' });
+    return earliestTimeout(redial, { atMs: this.#scanAtMs, reason: 'scan for dial targets' });
   }
 
   pollAction(): DialAction | null {
@@ -444,8 +450,9 @@ export class Dialer {
       if (target.isBusy) continue;
       const isDirect = direct.has(address);
       if (!wanted.has(address)) {
-        // At the connection limit, suspend the target to preserve its backoff. Otherwise two peers
-        // that both refuse us would be dialled alternately with no delay.
+        // At the connection limit, suspend the target instead of deleting it, to preserve its
+        // backoff. Otherwise two peers that both refuse this router would be dialled alternately
+        // with no delay.
         if (isDirect || this.#isFull) target.state = 'suspended';
         else this.#targets.delete(address);
         continue;
@@ -479,11 +486,11 @@ export class Dialer {
   }
 
   #noteNeighbours(
-    own: ReadonlyMap<PeerName, PeerLink>,
+    localLinks: ReadonlyMap<PeerName, PeerLink>,
     present: Set<PeerName>,
     { peers, otherAddresses }: DialView,
   ): void {
-    for (const link of own.values()) {
+    for (const link of localLinks.values()) {
       const { remotePeer } = link;
       const [address] = listeningAddresses(link, this.#options.ownPort);
       if (address === undefined) continue;
@@ -534,12 +541,14 @@ export class Dialer {
     for (const { target: address, ips, port } of directPeers) {
       // The mesh may know the peer by another address.
       const peer = this.#peerAt(address);
-      // A second connection would either replace the first or be refused.
+      // Skip connected peers, because a second connection would either replace the first or be
+      // refused.
       if (peer !== null && view.connectedPeers.has(peer)) continue;
       const isWanted = peer === null || chosen.all || chosen.peers.has(peer);
-      // The peer is reachable through relays, and no direct connection is needed.
+      // Skip peers that are reachable through relays, unless a direct connection is wanted and the
+      // limit allows it.
       if (peer !== null && present.has(peer) && (isFull || !isWanted)) continue;
-      // If the user gave no port, an inbound connection from that host is sufficient.
+      // If the user did not specify a TCP port, an inbound connection from that host is sufficient.
       if (connected.has(address) || (port === null && ips.some((ip) => inboundIps.has(ip))))
         continue;
       wanted.set(address, spreadMs === 0 ? 0 : spreadMs * this.#random.float());
@@ -561,8 +570,8 @@ export class Dialer {
   }
 
   /**
-   * Returns the advertised addresses of wanted peers that are not connected. As a side effect, this
-   * identifies the peers behind configured addresses.
+   * Returns the advertised addresses of the selected peers that are not connected. As a side
+   * effect, it records which peer is at each configured address.
    */
   #discoveredAddresses(view: DialView, present: Set<PeerName>): Map<string, PeerName> {
     const found = new Map<string, PeerName>();

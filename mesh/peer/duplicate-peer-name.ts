@@ -43,7 +43,10 @@ import { SurrogateChannel, type SurrogateData } from '../gossip/surrogate-channe
 import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
 import { MAX_NICKNAME_LENGTH } from '../topology/topology-codec.js';
 
-/** Feature map key for the router's seniority, which is based on its uptime in milliseconds. */
+/**
+ * Feature map key for the router's seniority: its priority in peer name collisions, which is based
+ * on its uptime in milliseconds.
+ */
 export const SENIORITY_FEATURE = 'Seniority';
 const NAMES_CHANNEL = 'peer-names';
 const PROOF_LABEL = 'weave-net 3 name';
@@ -51,33 +54,42 @@ const NO_PROOF = new Uint8Array(SIGNATURE_BYTES);
 /** How long to wait for the name's owner to reply, allowing for a busy host and a slow network. */
 export const NAME_QUERY_TIMEOUT_MS = 2_000;
 /**
- * How long a terminated router's UID is remembered, since it may linger in its neighbours'
+ * How long the UID of a terminated router is remembered, because its entry may linger in the
  * topology.
  */
 const GONE_MEMORY_MS = 10_000;
 /**
- * How long a decision to keep the name is binding. The other host may already have acted on it, and
- * seniority jumps when a host connects to its first neighbour.
+ * How long this host stands by a decision to keep its name. The other host may already have acted
+ * on the decision, and the uptime-based priority jumps when a host connects to its first neighbour.
  */
 const VERDICT_MS = 5_000;
 const MAX_REMEMBERED = 256;
-/** Rate limit on processing claims to our name, because each claim costs a signature operation. */
+/**
+ * Rate limit on processing claims to the local peer name, because each claim costs a signature
+ * operation.
+ */
 const CLAIM_RATE = { capacity: 50, refillMs: 20 };
-/** Seniority bonus of ten years for a router that has exchanged data with another router. */
+/**
+ * Ten years are added to the announced uptime of a router that has exchanged data with another
+ * router, so that it wins name collisions against new hosts.
+ */
 const MEMBER_BONUS_MS = 10 * 365 * 86_400_000;
-/** The seniority assumed for legacy peers, which do not announce their uptime. */
+/** The uptime that is assumed for legacy peers, which do not announce their uptime. */
 const LEGACY_SENIORITY_MS = 10 * 60_000;
-/** If two hosts' seniority differs by no more than this, the lower UID keeps the name. */
+/**
+ * If two hosts' announced uptimes differ by no more than this, the host with the lower UID keeps
+ * the name.
+ */
 const TIE_MS = 2_000;
-/** Minimum interval between gossip queries about our name. */
+/** Minimum interval between gossip queries about the local peer name. */
 const QUERY_INTERVAL_MS = 1_000;
 /** How long to wait before concluding that a conflicting host will never reply. */
 const SILENT_MS = 5_000;
 /** How long to wait for another neighbour to admit this host after a refusal. */
 const ALONE_MS = 5_000;
 /**
- * A conflict is considered over after this long without a conflicting entry. The delay allows for
- * both hosts to reconnect if only one can be connected at a time.
+ * A name conflict is considered over after this long without a conflicting topology entry. The
+ * delay is long because the two hosts may be connected only alternately.
  */
 const QUIET_MS = 120_000;
 
@@ -85,11 +97,11 @@ const QUIET_MS = 120_000;
 export interface PeerNameClaim {
   readonly name: PeerName;
   readonly uid: bigint;
-  /** The router's seniority, or null for a legacy peer. */
+  /** The router's uptime-based priority in name collisions, or null for a legacy peer. */
   readonly seniorityMs: number | null;
 }
 
-/** What is known about the other host that uses our peer name. */
+/** Describes the other host that uses the local peer name. */
 export interface PeerNameOwner {
   readonly nickname: string;
   /** The host's `ip:port`, or an empty string if unknown. */
@@ -164,7 +176,7 @@ export function encodeNameRefusal(address: string, answer: Uint8Array): Uint8Arr
 export const parseSeniority = (feature: string | undefined): number | null =>
   feature !== undefined && /^\d{1,15}$/.test(feature) ? Number(feature) : null;
 
-/** Returns true if the host with claim `own` must give up the name to `other`. */
+/** Returns whether the host with claim `own` must give up the name to `other`. */
 function yieldsTo(own: PeerNameClaim, other: PeerNameClaim): boolean {
   const ours = own.seniorityMs ?? LEGACY_SENIORITY_MS;
   const theirs = other.seniorityMs ?? LEGACY_SENIORITY_MS;
@@ -210,10 +222,14 @@ export class NameClaims implements PartialGossipChannel {
    * handshake.
    */
   readonly #pendingQueries = new Map<bigint, number>();
-  /** When each terminated router was last seen, by UID, oldest first. BOUNDED by MAX_REMEMBERED. */
+  /**
+   * The time at which each terminated router was last seen, by UID, oldest first. BOUNDED by
+   * MAX_REMEMBERED.
+   */
   readonly #gone = new Map<bigint, number>();
   /**
-   * When we last decided to keep the name against each rival, by UID. BOUNDED by MAX_REMEMBERED.
+   * The time at which this host last decided to keep its name, by the UID of the competing host.
+   * BOUNDED by MAX_REMEMBERED.
    */
   readonly #keptAgainst = new Map<bigint, number>();
   readonly #claims = new TokenBucket(CLAIM_RATE, 0);
@@ -221,11 +237,14 @@ export class NameClaims implements PartialGossipChannel {
   #isMember = false;
   #askedMs = Number.NEGATIVE_INFINITY;
   /**
-   * When a neighbour first refused us in favour of a different key, or null if we have been
-   * admitted since.
+   * The time at which a neighbour first refused this host in favour of a different key, or null if
+   * this host has been admitted since.
    */
   #refusedMs: number | null = null;
-  /** The period during which another host has been publishing topology entries under our name. */
+  /**
+   * The period during which another host has been publishing topology entries under the local peer
+   * name.
+   */
   readonly #rival = { sinceMs: 0, lastMs: Number.NEGATIVE_INFINITY };
 
   constructor(options: NameClaimsOptions, deps: NameClaimsDeps) {
@@ -234,14 +253,18 @@ export class NameClaims implements PartialGossipChannel {
   }
 
   /**
-   * Resets this router's seniority. Called at startup and when the VM is found to have been cloned.
+   * Resets the uptime that decides name collisions. It is called at startup and after this VM has
+   * been cloned.
    */
   start(nowMs: number): void {
     this.#startedMs = nowMs;
     this.#isMember = false;
   }
 
-  /** Records that this router has exchanged data with another host, which raises its seniority. */
+  /**
+   * Records that this router has exchanged data with another host, which raises its priority in
+   * name collisions.
+   */
   noteMember(): void {
     this.#isMember = true;
     this.#refusedMs = null;
@@ -253,7 +276,7 @@ export class NameClaims implements PartialGossipChannel {
     return { name: this.#options.name, uid: this.#deps.uid(), seniorityMs };
   }
 
-  /** Returns the feature map entry that announces this router's seniority. */
+  /** Returns the feature map entry that announces this router's priority in name collisions. */
   introduce(nowMs: number): Record<string, string> {
     return { [SENIORITY_FEATURE]: `${this.own(nowMs).seniorityMs}` };
   }
@@ -301,12 +324,13 @@ export class NameClaims implements PartialGossipChannel {
 
   nextTimeout(): Timeout | null {
     const atMs = Math.min(...this.#pendingQueries.values());
-    return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason: 'owner of a peer name' };
+    return atMs === Number.POSITIVE_INFINITY ? null : { atMs, reason: 'peer name query timeout' };
   }
 
   /**
-   * Returns true if another host may be using our name. Just after startup, a conflicting entry is
-   * assumed to be from our previous run, unless a neighbour is a legacy peer and so did not check.
+   * Returns whether another host may be using the local peer name. Just after startup, a
+   * conflicting entry is assumed to be from this router's previous run. That assumption is not made
+   * if a neighbour is a legacy peer, because legacy peers do not check for collisions.
    */
   isInDoubt(hasLegacyPeers: boolean, nowMs: number): boolean {
     const isStart = this.#askedMs - this.#startedMs < GONE_MEMORY_MS;
@@ -314,18 +338,19 @@ export class NameClaims implements PartialGossipChannel {
   }
 
   /**
-   * Handles a topology entry that has our name but comes from our previous run or from another
-   * host.
+   * Handles a topology entry that has the local peer name but comes from this router's previous run
+   * or from another host.
    */
   handleRival({ uid, nickname }: { uid: bigint; nickname: string }, nowMs: number): void {
     this.#queryOwnName(nowMs);
     if (nowMs - this.#startedMs < GONE_MEMORY_MS) return;
     if (nowMs - this.#rival.lastMs > QUIET_MS) this.#rival.sinceMs = nowMs;
     this.#rival.lastMs = nowMs;
-    // A v3 neighbour would have queried us before admitting a rival, so the entry may be forged.
+    // A v3 neighbour would have queried this host before admitting another with the same name, so
+    // the entry may be forged.
     if (!this.#deps.hasOnlyLegacyNeighbours()) return;
-    // The rival has not replied. It is either a legacy peer, or it alternates with us at the same
-    // neighbour.
+    // The other host has not replied. Either it is a legacy peer, or the two hosts keep displacing
+    // each other at the same neighbour.
     const isYoung = nowMs - this.#startedMs < LEGACY_SENIORITY_MS;
     const timeoutMs = this.#deps.uid() > uid ? SILENT_MS : 3 * SILENT_MS;
     if (isYoung && nowMs - this.#rival.sinceMs >= timeoutMs) {
@@ -333,7 +358,10 @@ export class NameClaims implements PartialGossipChannel {
     }
   }
 
-  /** Returns a warning if another host has been using our name without responding to queries. */
+  /**
+   * Returns a warning if another host has been using the local peer name without responding to
+   * queries.
+   */
   warnings(nowMs: number): string[] {
     if (this.#disputeMs(nowMs) < 3 * SILENT_MS) return [];
     const name = formatPeerName(this.#options.name);
@@ -343,7 +371,9 @@ export class NameClaims implements PartialGossipChannel {
     ];
   }
 
-  /** Returns how long another host has been using our name, or 0 if the conflict is over. */
+  /**
+   * Returns how long another host has been using the local peer name, or 0 if the conflict is over.
+   */
   #disputeMs(nowMs: number): number {
     const { sinceMs, lastMs } = this.#rival;
     return nowMs - lastMs > QUIET_MS ? 0 : lastMs - sinceMs;
@@ -361,7 +391,8 @@ export class NameClaims implements PartialGossipChannel {
     if (relayed === null || message.name !== this.#options.name) return relayed;
     const own = this.own(nowMs);
     if (message.uid === own.uid || !this.#claims.tryTake(nowMs)) return relayed;
-    // The query may be from our own previous run. Only a reply proves that the other host is alive.
+    // The query may be from this router's previous run. Only a reply proves that the other host is
+    // alive.
     if (message.kind === 'question') {
       if (this.#keeps(own, message, nowMs)) {
         this.#spread(this.#signedMessage('kept', message.uid, nowMs), nowMs);
@@ -372,7 +403,10 @@ export class NameClaims implements PartialGossipChannel {
     return relayed;
   }
 
-  /** Handles a query from a newcomer's neighbour, or the reply to one of our own queries. */
+  /**
+   * Handles a name query from the neighbour of a newly connected host, or the reply to a query that
+   * this router sent.
+   */
   onGossipUnicast(payload: Uint8Array, source: PeerName, nowMs: number): void {
     const message = decodeNameMessage(payload);
     if (message.kind !== 'question') {
@@ -387,7 +421,8 @@ export class NameClaims implements PartialGossipChannel {
     const own = this.own(nowMs);
     const isSame = message.uid === own.uid;
     if (!isSame && !this.#claims.tryTake(nowMs)) return;
-    // With a password, never yield here: this host is in the network, and the newcomer is not.
+    // If the network has a password, never give up the name here, because this host is already
+    // connected and the other host is not.
     const hasKey = this.#deps.hostKey !== null;
     const isLost = !isSame && !hasKey && !this.#keeps(own, message, nowMs);
     const kind = isSame || isLost ? 'released' : 'kept';
@@ -396,10 +431,10 @@ export class NameClaims implements PartialGossipChannel {
   }
 
   /**
-   * Handles a direct connection to a host with our own name. Both ends decide from the same two
-   * seniority values.
-   * @param session.ownSeniorityMs The seniority that we announced, or null if we acted as a legacy
-   *   peer.
+   * Handles a direct connection to a host that has the local peer name. Both ends decide from the
+   * same two uptime-based priorities.
+   * @param session.ownSeniorityMs The priority that this router announced, or null if it acted as a
+   *   legacy peer.
    */
   handleSameNamePeer(
     peer: PeerNameClaim & Pick<PeerNameOwner, 'nickname'> & { readonly hostKey: Uint8Array | null },
@@ -416,7 +451,7 @@ export class NameClaims implements PartialGossipChannel {
   }
 
   /**
-   * Handles a neighbour refusing us because our name is taken.
+   * Handles a refusal from a neighbour that reports the local peer name as taken.
    * @throws {DecodeError} If the refusal is malformed.
    */
   handleRefusal(refusal: Uint8Array, nowMs: number): void {
@@ -430,14 +465,14 @@ export class NameClaims implements PartialGossipChannel {
     this.#deps.onLost({ nickname: message.nickname, address });
   }
 
-  /** Returns the refusal to send to a host that connects with our own name. */
+  /** Returns the refusal to send to a host that connects with the local peer name. */
   refusalFor(uid: bigint, nowMs: number): Uint8Array {
     return encodeNameRefusal('', encodeNameMessage(this.#signedMessage('kept', uid, nowMs)));
   }
 
   /**
-   * Whether this host has a key and an established connection, so that no outside clone can replace
-   * it.
+   * Whether this host has a host key and an established connection. If so, it never gives up its
+   * name to a clone outside the network.
    */
   get #isSettled(): boolean {
     return this.#deps.hostKey !== null && !this.#deps.isAlone();
@@ -474,8 +509,8 @@ export class NameClaims implements PartialGossipChannel {
   }
 
   /**
-   * Returns true if the message is signed with our key and addressed to this run, which rules out
-   * replays.
+   * Returns whether the message is signed with the local host key and addressed to the current UID.
+   * The UID check rules out replays.
    */
   #isFromClone(message: PeerNameMessage): boolean {
     const isToUs = this.#deps.hostKey === null || message.about === this.#deps.uid();

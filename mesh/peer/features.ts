@@ -55,8 +55,8 @@ export interface ParsedFeatures {
   readonly shortId: number | null;
   readonly trustsUs: boolean;
   /**
-   * The peer's overlays, or null if it announced none and only supports sleeve with old-style
-   * control messages.
+   * The peer's transports, or null if it announced none. Such a peer supports only sleeve, with the
+   * old control message format.
    */
   readonly overlays: readonly string[] | null;
   /** The peer's ciphers, or null if it announced none and only supports NaCl. */
@@ -69,7 +69,10 @@ export interface ParsedFeatures {
    * The connections that the peer had when it dialled (open-connections.ts), or null if unknown.
    */
   readonly connections: ReadonlySet<string> | null;
-  /** The peer's seniority (see duplicate-peer-name.ts), or null for a legacy peer. */
+  /**
+   * The peer's uptime-based priority in name collisions (see duplicate-peer-name.ts), or null for a
+   * legacy peer.
+   */
   readonly seniorityMs: number | null;
   /** The IPv4 and IPv6 endpoints that the peer advertises, if any. */
   readonly addresses: readonly Endpoint[];
@@ -211,13 +214,13 @@ const parseAddresses = (text = ''): readonly Endpoint[] =>
  * compatible.
  */
 export function describeRangeMismatch(
-  ours: Readonly<Record<string, string>>,
-  theirs: FeatureMap,
+  localFeatures: Readonly<Record<string, string>>,
+  peerFeatures: FeatureMap,
 ): string | null {
   for (const key of [IPV4_RANGE_FEATURE, IPV6_RANGE_FEATURE]) {
-    const [own, other] = [ours[key], theirs.get(key)];
-    if (own === undefined || other === undefined || own === other) continue;
-    return `address range mismatch: ${own} on this host, ${excerpt(other)} on the peer`;
+    const [localRange, peerRange] = [localFeatures[key], peerFeatures.get(key)];
+    if (localRange === undefined || peerRange === undefined || localRange === peerRange) continue;
+    return `address range mismatch: ${localRange} on this host, ${excerpt(peerRange)} on the peer`;
   }
   return null;
 }

@@ -21,7 +21,7 @@ import type {
 import { V3KeyExchange } from './key-exchange-v3.js';
 import { LegacyKeyExchange } from './legacy/key-exchange.js';
 
-/** The protocol versions that we offer. */
+/** The range of protocol versions that a router offers. */
 export interface VersionRange {
   readonly min: ProtocolVersion;
   readonly max: ProtocolVersion;
@@ -31,8 +31,9 @@ const IDENTIFIER = utf8('weave');
 const HEADER_BYTES = IDENTIFIER.length + 2;
 
 /**
- * Returns the protocol versions to offer. With a password, protocol 1 is excluded, and without one,
- * protocol 3 is excluded. If `maxVersion` is below 3, the router behaves exactly like Weave Net 2.
+ * Returns the protocol versions to offer. Protocol 1 is excluded if the network has a password, and
+ * protocol 3 is excluded if it has none. If `maxVersion` is below 3, the router behaves exactly
+ * like Weave Net 2.
  */
 export function versionRange(
   options: Pick<HandshakeOptions, 'credentials' | 'minVersion' | 'maxVersion'>,
@@ -49,7 +50,7 @@ export class Handshake {
   readonly #deps: KeyExchangeDeps;
   readonly #range: VersionRange;
   readonly #connectionId: bigint;
-  /** Pending writes. BOUNDED by the handshake, which has at most four. */
+  /** Pending writes. BOUNDED because a handshake has at most four writes. */
   readonly #writes: Uint8Array[] = [];
   #version: ProtocolVersion | null = null;
   #exchange: KeyExchange | null = null;
@@ -67,14 +68,15 @@ export class Handshake {
   }
 
   /**
-   * Whether we are waiting for the peer to prove the password before sending anything encrypted.
+   * Whether this router is waiting for the peer to prove the password before it sends anything
+   * encrypted.
    */
   get awaitsProof(): boolean {
     return this.#exchange?.awaitsProof ?? false;
   }
 
   start(): void {
-    this.#writes.push(this.#ownHeader);
+    this.#writes.push(this.#localHeader);
   }
 
   pollWrite(): Uint8Array | null {
@@ -104,7 +106,7 @@ export class Handshake {
     this.#exchange = null;
   }
 
-  get #ownHeader(): Uint8Array {
+  get #localHeader(): Uint8Array {
     return concatBytes(IDENTIFIER, Uint8Array.of(this.#range.min, this.#range.max));
   }
 
@@ -115,7 +117,7 @@ export class Handshake {
     const { credentials } = this.#options;
     const options = { ...this.#options, connectionId: this.#connectionId };
     if (version === 3 && credentials !== null) {
-      const headers = { own: this.#ownHeader, theirs };
+      const headers = { own: this.#localHeader, theirs };
       return new V3KeyExchange({ ...options, credentials }, headers, this.#deps);
     }
     const password = credentials?.passwordForOriginals() ?? null;

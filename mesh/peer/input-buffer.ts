@@ -6,13 +6,13 @@
 import { MAX_CONTROL_FRAME_BYTES } from '../../core/limits.js';
 
 const INITIAL_BYTES = 4096;
-/**
- * A buffer that has grown beyond this size is released on a later append, once it is no longer
- * needed.
- */
+/** A buffer that has grown beyond this size is shrunk once its contents have been consumed. */
 const KEEP_BYTES = 256 * 1024;
 
-/** Room for the largest frame, its length, and the rest of the chunk in which it ends. */
+/**
+ * Maximum buffer size. It has room for the largest frame, its length prefix, and the rest of the
+ * chunk in which the frame ends.
+ */
 const LARGEST_BYTES = MAX_CONTROL_FRAME_BYTES + 256 * 1024;
 
 export class InputBuffer {

@@ -8,7 +8,7 @@
 import { earliestTimeout, type Timeout } from '../../core/clock.js';
 
 const HEADER_TIMEOUT_MS = 10_000;
-/** Deadline for the rest of the handshake, and later for each message. */
+/** Timeout for the handshake after the protocol header, and for each later message. */
 const READ_TIMEOUT_MS = 60_000;
 const HEARTBEAT_INTERVAL_MS = 30_000;
 /** Maximum time to receive one message, even if bytes keep arriving. */
@@ -17,7 +17,7 @@ const SLOW_MESSAGE_TIMEOUT_MS = 600_000;
 export class Keepalive {
   #readDeadlineMs = Number.POSITIVE_INFINITY;
   #heartbeatAtMs = Number.POSITIVE_INFINITY;
-  /** When the last complete message was received. */
+  /** The time at which the last complete message was received. */
   #messageSinceMs = 0;
   #running = false;
 
@@ -57,7 +57,7 @@ export class Keepalive {
   /** Returns true if a heartbeat is due, and schedules the next one. */
   takeHeartbeat(nowMs: number): boolean {
     if (nowMs < this.#heartbeatAtMs) return false;
-    // If the process was suspended for a long time, one heartbeat is enough.
+    // Do not send a burst of overdue heartbeats after the process has been suspended.
     this.#heartbeatAtMs = Math.max(
       this.#heartbeatAtMs + HEARTBEAT_INTERVAL_MS,
       nowMs + HEARTBEAT_INTERVAL_MS / 2,

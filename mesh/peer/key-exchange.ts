@@ -58,7 +58,8 @@ export interface HandshakeResult {
 /** A key exchange in progress. An instance cannot be used after it has thrown an error. */
 export interface KeyExchange {
   /**
-   * Whether we are waiting for the peer to prove the password before sending anything encrypted.
+   * Whether this router is waiting for the peer to prove the password before it sends anything
+   * encrypted.
    */
   readonly awaitsProof: boolean;
   start(): void;

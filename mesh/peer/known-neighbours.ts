@@ -9,8 +9,8 @@ import type { PeerState } from '../records/peer-state.js';
 /** Maximum number of neighbours remembered. The oldest is evicted first. */
 const MAX_NEIGHBOURS = 256;
 /**
- * How long a neighbour may be absent, while this host has other connections, before it is
- * forgotten.
+ * How long an absent neighbour is remembered. The time only counts while this host has other
+ * connections.
  */
 export const FORGET_AFTER_MS = 24 * 3600_000;
 
@@ -28,14 +28,20 @@ interface Neighbour {
   readonly nickname: string;
   /** Whether the neighbour is missing from the topology. */
   isAbsent: boolean;
-  /** When the neighbour went missing, or null if it is present or this host has no connections. */
+  /**
+   * The time at which the neighbour went missing, or null if it is present or this host has no
+   * connections.
+   */
   absentSinceMs: number | null;
 }
 
 export class KnownNeighbours {
   /** Neighbours by name, oldest first. BOUNDED by MAX_NEIGHBOURS. */
   readonly #all = new Map<PeerName, Neighbour>();
-  /** When the next absent neighbour expires, as of the last `review`, or Infinity if none will. */
+  /**
+   * The time at which the next absent neighbour expires, as of the last `review`, or Infinity if
+   * none will.
+   */
   #forgetAtMs = Number.POSITIVE_INFINITY;
 
   get forgetAtMs(): number {
@@ -103,8 +109,8 @@ export class KnownNeighbours {
       known.isAbsent = !present.has(name);
       if (!known.isAbsent || isAlone) known.absentSinceMs = null;
       else known.absentSinceMs ??= nowMs;
-      const standing = known.isAbsent ? peerState(name) : 'here';
-      const hasLeft = standing === 'left' || standing === 'removed';
+      const state = known.isAbsent ? peerState(name) : 'here';
+      const hasLeft = state === 'left' || state === 'removed';
       if (hasLeft) left.push({ name, address: known.address });
       const isGone = hasLeft || nowMs - (known.absentSinceMs ?? nowMs) > FORGET_AFTER_MS;
       if (isGone || this.#all.size > MAX_NEIGHBOURS) this.#all.delete(name);

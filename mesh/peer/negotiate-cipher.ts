@@ -34,21 +34,21 @@ export function parseCiphers(feature: string | undefined): readonly string[] | n
 
 /**
  * Returns the best cipher that both ends accept, or null if there is none.
- * @param theirs The peer's ciphers, or null if it announced none.
+ * @param peerCiphers The peer's ciphers, or null if it announced none.
  */
 export function commonCipher(
-  ours: readonly Cipher[],
-  theirs: readonly string[] | null,
+  localCiphers: readonly Cipher[],
+  peerCiphers: readonly string[] | null,
 ): Cipher | null {
-  const accepted = theirs ?? LEGACY_CIPHERS;
-  return CIPHERS.find((name) => ours.includes(name) && accepted.includes(name)) ?? null;
+  const accepted = peerCiphers ?? LEGACY_CIPHERS;
+  return CIPHERS.find((name) => localCiphers.includes(name) && accepted.includes(name)) ?? null;
 }
 
 /** Returns the error message for peers that have no cipher in common. */
 export function noCommonCipherMessage(
-  ours: readonly Cipher[],
-  theirs: readonly string[] | null,
+  localCiphers: readonly Cipher[],
+  peerCiphers: readonly string[] | null,
 ): string {
-  const accepted = excerpt((theirs ?? LEGACY_CIPHERS).join(' ')) || 'none';
-  return `no cipher in common with peer (theirs: ${accepted}; ours: ${ours.join(' ')})`;
+  const accepted = excerpt((peerCiphers ?? LEGACY_CIPHERS).join(' ')) || 'none';
+  return `no cipher in common with peer (theirs: ${accepted}; ours: ${localCiphers.join(' ')})`;
 }

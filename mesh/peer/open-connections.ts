@@ -8,7 +8,8 @@
  */
 export const CONNECTIONS_FEATURE = 'Connections';
 /**
- * Maximum number of connections listed. A router with more omits the feature, like a legacy peer.
+ * Maximum number of connections to list in the handshake. A router with more connections omits the
+ * feature, as legacy peers do.
  */
 const MAX_ANNOUNCED = 256;
 
@@ -25,10 +26,11 @@ export const parseConnections = (feature: string | undefined): ReadonlySet<strin
   feature === undefined ? null : new Set(feature.split(' '));
 
 /**
- * Returns true if the initiator no longer has our existing connection to it.
+ * Returns whether the initiator of a new connection has lost its existing connection to this
+ * router.
  * @param existing The existing connection. Its `establishedMs` is null if it never carried data.
- * @param acceptedMs When the new connection was accepted. The initiator built its list after this
- *   time, so the list includes every live connection that was established earlier.
+ * @param acceptedMs The time at which the new connection was accepted. The initiator built its list
+ *   later, so the list includes every live connection that was established before then.
  */
 export function isLostByInitiator(
   existing: { readonly connectionUid: bigint; readonly establishedMs: number | null },

@@ -16,25 +16,25 @@ export interface RefusedConnection {
 
 export class RecentRefusals {
   /** Refusals by source address or IPv6 /64 prefix, oldest first. BOUNDED by MAX_REFUSALS. */
-  readonly #byCaller = new Map<string, RefusedConnection & { readonly atMs: number }>();
+  readonly #bySource = new Map<string, RefusedConnection & { readonly atMs: number }>();
 
-  note(caller: string, refusal: RefusedConnection, nowMs: number): void {
-    this.#byCaller.delete(caller);
-    this.#byCaller.set(caller, { ...refusal, atMs: nowMs });
-    if (this.#byCaller.size > MAX_REFUSALS)
-      this.#byCaller.delete(this.#byCaller.keys().next().value as string);
+  note(source: string, refusal: RefusedConnection, nowMs: number): void {
+    this.#bySource.delete(source);
+    this.#bySource.set(source, { ...refusal, atMs: nowMs });
+    if (this.#bySource.size > MAX_REFUSALS)
+      this.#bySource.delete(this.#bySource.keys().next().value as string);
   }
 
   /** Clears the refusal recorded for this source after a successful connection. */
-  forget(caller: string): void {
-    this.#byCaller.delete(caller);
+  forget(source: string): void {
+    this.#bySource.delete(source);
   }
 
   /** Returns the unexpired refusals, oldest first. */
   list(nowMs: number): RefusedConnection[] {
-    for (const [caller, { atMs }] of this.#byCaller) {
-      if (nowMs - atMs > REFUSAL_RETENTION_MS) this.#byCaller.delete(caller);
+    for (const [source, { atMs }] of this.#bySource) {
+      if (nowMs - atMs > REFUSAL_RETENTION_MS) this.#bySource.delete(source);
     }
-    return [...this.#byCaller.values()].map(({ address, code, text }) => ({ address, code, text }));
+    return [...this.#bySource.values()].map(({ address, code, text }) => ({ address, code, text }));
   }
 }

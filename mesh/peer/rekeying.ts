@@ -4,10 +4,10 @@
  * know:
  *
  *   initiator                                               responder
- *   0 ‖ n u32be ‖ message 1             ─────────────>      overlays can decrypt with the new key
- *   overlays can decrypt with it        <─────────────      1 ‖ n ‖ message 2
- *   2 ‖ n                               ─────────────>      overlays encrypt with it
- *   overlays encrypt with it
+ *   0 ‖ n u32be ‖ message 1             ─────────────>      transports can decrypt with the new key
+ *   transports can decrypt with it      <─────────────      1 ‖ n ‖ message 2
+ *   2 ‖ n                               ─────────────>      transports encrypt with it
+ *   transports encrypt with it
  *
  * The prologue includes the previous handshake's hash. In each direction, control messages switch
  * keys immediately after the last message shown above. No message or datagram therefore arrives
@@ -25,8 +25,8 @@ import { ProtocolError } from '../../core/errors.js';
 import type { SessionCiphers } from './framing.js';
 
 /**
- * Interval between rekeys. Idle sessions rekey too, because it is cheap and the next message could
- * carry a new password.
+ * Interval between rekeys. Idle sessions also rekey, because rekeying is cheap and the next message
+ * could carry a new network password.
  */
 export const REKEY_INTERVAL_MS = 3 * 60_000;
 /** Minimum interval between rekey requests, which stops a peer from wasting CPU time. */
@@ -37,8 +37,9 @@ const NOTHING: Uint8Array = new Uint8Array(0);
 
 export type RekeyAction =
   /**
-   * The peer will soon encrypt datagrams with this key. Call `handleReady` once they can be
-   * decrypted. The key is secret and only valid until the next input, so it must be copied.
+   * The peer will soon encrypt datagrams with this key. Call `handleReady` once the key is
+   * installed for decryption. The key is secret and only valid until the next input, so it must be
+   * copied.
    */
   | { readonly type: 'renew-key'; readonly epoch: number; readonly key: Uint8Array }
   /** The peer can now decrypt with the new key, so datagrams should be encrypted with it. */
@@ -70,8 +71,8 @@ export class Rekeying {
   #answer = NOTHING;
   #next: SessionCiphers | null = null;
   /**
-   * When the initiator starts the next rekey, or the earliest time at which the responder accepts
-   * one.
+   * The time at which the initiator starts the next rekey. For the responder, it is the earliest
+   * time at which a rekey is accepted.
    */
   #dueAtMs: number;
 
@@ -84,7 +85,7 @@ export class Rekeying {
 
   nextTimeout(): Timeout | null {
     if (!this.#options.initiator || this.#state !== 'idle') return null;
-    return { atMs: this.#dueAtMs, reason: 'fresh keys' };
+    return { atMs: this.#dueAtMs, reason: 'session rekey' };
   }
 
   handleTimeout(nowMs: number): void {
@@ -122,7 +123,7 @@ export class Rekeying {
     } else throw rekeyError('unexpected');
   }
 
-  /** Continues the rekey once the overlays can decrypt with the new key. */
+  /** Continues the rekey once the overlay transports can decrypt with the new key. */
   handleReady(epoch: number, nowMs: number): void {
     if (this.#state !== 'preparing' || epoch !== this.#epoch + 1) return;
     const { initiator, seals } = this.#options;
@@ -152,7 +153,8 @@ export class Rekeying {
   }
 
   /**
-   * Passes the new data key to the overlays, and returns the new cipher state for control messages.
+   * Passes the new data key to the overlay transports, and returns the new cipher state for control
+   * messages.
    */
   #prepare(noise: NoiseHandshake): SessionCiphers {
     this.#next = noise.split();
@@ -178,6 +180,6 @@ function readEpoch(payload: Uint8Array): number {
   return new DataView(payload.buffer, payload.byteOffset).getUint32(1);
 }
 
-function rekeyError(fault: string): ProtocolError {
-  return new ProtocolError('fresh-keys', `invalid rekey message: ${fault}`);
+function rekeyError(problem: string): ProtocolError {
+  return new ProtocolError('fresh-keys', `invalid rekey message: ${problem}`);
 }

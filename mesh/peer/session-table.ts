@@ -7,7 +7,10 @@ import type { Endpoint } from '../../core/ip.js';
 import type { PeerName } from '../../core/peer-name.js';
 import type { Connection, PeerHandshakeInfo } from './connection.js';
 
-/** Maximum number of concurrent inbound handshakes. When it is exceeded, the oldest is closed. */
+/**
+ * Maximum number of concurrent inbound handshakes. If the limit is exceeded, the oldest handshake
+ * is closed.
+ */
 export const MAX_INBOUND_HANDSHAKES = 128;
 
 /** Memory limit for the incomplete messages of all sessions combined. */
@@ -22,8 +25,8 @@ export interface Session {
   /** The dialer's target key, for outbound sessions. */
   readonly target?: string;
   /**
-   * Whether the peer may be absent from the topology, because it is a configured peer or it dialled
-   * us.
+   * Whether the peer is allowed to be absent from the topology. This is true for configured peers
+   * and inbound connections.
    */
   readonly mayBeUnknown: boolean;
   readonly trustsRemote: boolean;
@@ -33,9 +36,9 @@ export interface Session {
   /** The peer's handshake information, or null until the session is admitted. */
   introduction: PeerHandshakeInfo | null;
   readonly openedMs: number;
-  /** Whether an overlay currently carries data in both directions. */
+  /** Whether an overlay transport currently carries data in both directions. */
   established: boolean;
-  /** When the session was first established, or null if it never was. */
+  /** The time at which the session was first established, or null if it never was. */
   establishedMs: number | null;
   /**
    * Why data is not flowing, or why the previous session ended. It is null while this session is
@@ -43,7 +46,8 @@ export interface Session {
    */
   lastFault: { readonly code: string; readonly text: string } | null;
   /**
-   * The source address that the peer observes on our datagrams, or null if it has not reported one.
+   * The source address that the peer sees on this host's datagrams, or null if it has not reported
+   * an address.
    */
   observedEndpoint: Endpoint | null;
   /** Whether the socket's send buffer is full. */
@@ -51,8 +55,8 @@ export interface Session {
   /** Number of buffered bytes that belong to an incomplete message. */
   heldBytes: number;
   /**
-   * The seniority announced to the peer (see duplicate-peer-name.ts), or null if none was
-   * announced.
+   * The uptime-based priority for name collisions that was announced to the peer, or null if none
+   * was announced.
    */
   readonly ownSeniorityMs: number | null;
 }
@@ -66,8 +70,8 @@ export function isAdmitted(session: Session): session is AdmittedSession {
 
 export class SessionTable {
   /**
-   * All sessions, oldest first. BOUNDED by the connection limit, MAX_INBOUND_HANDSHAKES and the dialer's
-   * targets.
+   * All sessions, oldest first. BOUNDED by the connection limit, MAX_INBOUND_HANDSHAKES and the
+   * number of dial targets.
    */
   readonly #byId = new Map<number, Session>();
   /** Admitted sessions by peer name. BOUNDED like #byId. */

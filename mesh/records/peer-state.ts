@@ -36,15 +36,15 @@ interface HostStateRecord {
   readonly uid: bigint;
   readonly state: AnnouncedHostState;
   readonly version: number;
-  /** When this record was received. */
+  /** The time at which this record was received. */
   readonly heardMs: number;
 }
 
 interface Dismissed {
   readonly what: PeerDepartureKind;
   /**
-   * The version of the host's record when it was dismissed, or 0 if it had no record. A different
-   * version means that the host has returned.
+   * The version of the host's record at the time it was forgotten or removed, or 0 if it had no
+   * record. A different version means that the host has returned.
    */
   readonly version: number;
 }
@@ -63,28 +63,28 @@ export class PeerStateTracker {
   readonly #deps: PeerStateTrackerDeps;
   /** The latest host record of each peer. BOUNDED by the number of origins in the record store. */
   readonly #hosts = new Map<PeerName, HostStateRecord>();
-  /** Dismissed hosts, keyed by the origin that dismissed them. BOUNDED like #hosts. */
+  /** Forgotten and removed hosts, keyed by the peer that announced them. BOUNDED like #hosts. */
   readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, Dismissed>>();
 
   constructor(deps: PeerStateTrackerDeps) {
-    const { records: book, nowMs, onChange: onNews } = deps;
+    const { records, nowMs, onChange } = deps;
     this.#deps = deps;
-    const keep = <T>(map: Map<PeerName, T>, author: PeerName, page: T | undefined): void => {
-      if (page === undefined) map.delete(author);
-      else map.set(author, page);
-      onNews();
+    const keep = <T>(map: Map<PeerName, T>, origin: PeerName, record: T | undefined): void => {
+      if (record === undefined) map.delete(origin);
+      else map.set(origin, record);
+      onChange();
     };
-    book.subscribe(HOST_RECORD_TYPE.host, {
+    records.subscribe(HOST_RECORD_TYPE.host, {
       decode: (content, { version }): HostStateRecord => {
         const reader = new ByteReader(content);
         const uid = reader.u64be();
         return { uid, state: STATES[reader.u8()] ?? 'here', version, heardMs: nowMs() };
       },
-      onRecords: (host, [page]) => keep(this.#hosts, host, page),
+      onRecords: (host, [record]) => keep(this.#hosts, host, record),
     });
-    book.subscribe(HOST_RECORD_TYPE.absent, {
+    records.subscribe(HOST_RECORD_TYPE.absent, {
       decode: readDismissed,
-      onRecords: (author, [page]) => keep(this.#dismissed, author, page),
+      onRecords: (origin, [record]) => keep(this.#dismissed, origin, record),
     });
   }
 
@@ -115,28 +115,28 @@ export class PeerStateTracker {
 
   /** Publishes the state of the local host. */
   publishState(state: AnnouncedHostState): void {
-    const { self, records: book, uidOf } = this.#deps;
+    const { self, records, uidOf } = this.#deps;
     const content = new ByteWriter().u64be(uidOf(self)).u8(STATES.indexOf(state));
-    book.publish(HOST_RECORD_TYPE.host, 0, content.finish());
+    records.publish(HOST_RECORD_TYPE.host, 0, content.finish());
   }
 
   /** Records that the local operator has forgotten or removed an absent host. */
   dismiss(host: PeerName, what: PeerDepartureKind): void {
     const version = this.#hosts.get(host)?.version ?? 0;
-    const others = [...this.#own].filter(([name]) => name !== host);
+    const others = [...this.#localDismissals].filter(([name]) => name !== host);
     this.#write([...others, [host, { what, version }]]);
   }
 
   /**
-   * Clears the dismissal of hosts that are back in the topology. This is needed for legacy peers,
-   * which publish no records.
+   * Stops treating hosts as forgotten or removed once they are back in the topology. This is needed
+   * for legacy peers, which publish no records.
    */
   noteReturns(): void {
-    const absent = [...this.#own].filter(([host]) => this.#deps.uidOf(host) === 0n);
-    if (absent.length < this.#own.size) this.#write(absent);
+    const absent = [...this.#localDismissals].filter(([host]) => this.#deps.uidOf(host) === 0n);
+    if (absent.length < this.#localDismissals.size) this.#write(absent);
   }
 
-  get #own(): ReadonlyMap<PeerName, Dismissed> {
+  get #localDismissals(): ReadonlyMap<PeerName, Dismissed> {
     return this.#dismissed.get(this.#deps.self) ?? new Map();
   }
 
@@ -151,14 +151,14 @@ export class PeerStateTracker {
   }
 
   #isDismissed(host: PeerName, what: PeerDepartureKind): boolean {
-    for (const author of this.#dismissed.keys())
-      if (this.#isDismissedBy(author, host, what)) return true;
+    for (const origin of this.#dismissed.keys())
+      if (this.#isDismissedBy(origin, host, what)) return true;
     return false;
   }
 
-  #isDismissedBy(author: PeerName, host: PeerName, what: PeerDepartureKind): boolean {
-    const said = this.#dismissed.get(author)?.get(host);
-    return said?.what === what && said.version === (this.#hosts.get(host)?.version ?? 0);
+  #isDismissedBy(origin: PeerName, host: PeerName, what: PeerDepartureKind): boolean {
+    const dismissal = this.#dismissed.get(origin)?.get(host);
+    return dismissal?.what === what && dismissal.version === (this.#hosts.get(host)?.version ?? 0);
   }
 }
 

@@ -45,7 +45,10 @@ const GRACE_MS = 5_000;
  * How long a record stays queued while its origin is unreachable or the origin's key is unknown.
  */
 const WAITING_MS = 30_000;
-/** How long persistent records of absent hosts are kept in a network without host keys. */
+/**
+ * How long the persistent records of an absent host are kept. This only applies in networks without
+ * host keys.
+ */
 const KEEP_MS = 7 * 24 * 3600_000;
 const REVIEW_MS = 500;
 /** Pause between two batches of signature checks. */
@@ -83,8 +86,8 @@ export interface RecordStoreDeps {
   readonly isPresent: (host: PeerName) => boolean;
   readonly nowMs: () => number;
   /**
-   * Wall clock. Versions start at the current time, so that they usually exceed the versions from
-   * before a restart.
+   * Returns the wall-clock time. Record versions start at this value, so that they usually exceed
+   * the versions from before a restart.
    */
   readonly wallMs: () => number;
   readonly count: (event: string) => void;
@@ -92,7 +95,7 @@ export interface RecordStoreDeps {
 
 /** The storage slot for one record, which holds its latest version. */
 interface Slot {
-  page: SignedRecord;
+  record: SignedRecord;
   digest: bigint;
   /** The decoded content, or null if the record is empty, malformed or has no subscriber. */
   value: unknown;
@@ -111,7 +114,7 @@ interface Origin {
 }
 
 interface Waiting {
-  readonly page: SignedRecord;
+  readonly record: SignedRecord;
   readonly sender: PeerName;
   readonly sinceMs: number;
 }
@@ -122,7 +125,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   readonly parts: DigestibleState = {
     digests: () =>
       new Map([...this.#origins].flatMap(([name, { digest }]) => (digest ? [[name, digest]] : []))),
-    stateOf: (authors) => toUpdate([...authors].flatMap((name) => this.#slotsOf(name as PeerName))),
+    stateOf: (origins) => toUpdate([...origins].flatMap((name) => this.#slotsOf(name as PeerName))),
   };
   /** The gossip sender, which the mesh sets when it registers this channel. */
   sender: GossipSender = NOOP_GOSSIP_SENDER;
@@ -150,8 +153,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     this.#version = Math.floor(deps.wallMs());
   }
 
-  subscribe<T>(subject: number, reader: RecordSubscriber<T>): void {
-    this.#subscribers.set(subject, reader as RecordSubscriber<unknown>);
+  subscribe<T>(recordType: number, subscriber: RecordSubscriber<T>): void {
+    this.#subscribers.set(recordType, subscriber as RecordSubscriber<unknown>);
   }
 
   isOrigin(host: PeerName): boolean {
@@ -159,13 +162,13 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     return host === self || (keys === null ? this.#origins.has(host) : keys.keyOf(host) !== null);
   }
 
-  recordsFrom(author: PeerName, subject: number): SignedRecord[] {
-    const pages = this.#slotsOf(author).map(({ page }) => page);
-    return pages.filter((page) => page.recordType === subject);
+  recordsFrom(origin: PeerName, recordType: number): SignedRecord[] {
+    const records = this.#slotsOf(origin).map(({ record }) => record);
+    return records.filter((record) => record.recordType === recordType);
   }
 
-  publish(subject: number, number: number, content: Uint8Array): void {
-    const slot = this.#write(subject, number, content);
+  publish(recordType: number, number: number, content: Uint8Array): void {
+    const slot = this.#write(recordType, number, content);
     this.sender.broadcast(new RecordUpdate([slot]));
     this.#repeatAtMs ??= this.#deps.nowMs() + REPEAT_MS;
   }
@@ -183,7 +186,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     }
     if (nowMs < (this.#reviewAtMs ?? Infinity)) return;
     this.#reviewAtMs = null;
-    for (const [name, author] of this.#origins) this.#review(name, author, nowMs);
+    for (const [name, origin] of this.#origins) this.#review(name, origin, nowMs);
     const updates = this.#retry(nowMs);
     if (updates !== null) this.sender.neighbours(updates);
     if (this.#waiting.size > 0) this.#reviewBy(nowMs + REVIEW_MS);
@@ -208,9 +211,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * @throws {DecodeError} If the payload is malformed.
    */
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {
-    const pages = decodeSignedRecords(payload);
-    this.#merge(pages, source, nowMs);
-    return toUpdate(pages.flatMap((page) => (this.#isNew(page) ? [] : (this.#find(page) ?? []))));
+    const records = decodeSignedRecords(payload);
+    this.#merge(records, source, nowMs);
+    return toUpdate(
+      records.flatMap((record) => (this.#isNew(record) ? [] : (this.#find(record) ?? []))),
+    );
   }
 
   /** Ignores unicasts, which this channel does not use. */
@@ -224,36 +229,37 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     this.#reviewAtMs = Math.min(this.#reviewAtMs ?? Infinity, atMs);
   }
 
-  #write(subject: number, number: number, content: Uint8Array): Slot {
-    const { self: author, keys } = this.#deps;
+  #write(recordType: number, number: number, content: Uint8Array): Slot {
+    const { self: origin, keys } = this.#deps;
     assert(content.length <= MAX_RECORD_CONTENT_BYTES, 'record content exceeds the size limit');
     this.#version = Math.min(this.#version + 1, MAX_RECORD_VERSION);
-    const page = { origin: author, recordType: subject, number, version: this.#version, content };
-    const signature = keys === null ? null : signRecord(keys.hostKey, page);
-    return this.#put({ ...page, signature });
+    const record = { origin, recordType, number, version: this.#version, content };
+    const signature = keys === null ? null : signRecord(keys.hostKey, record);
+    return this.#put({ ...record, signature });
   }
 
   /** Verifies and stores received records. Returns the new records from other hosts. */
-  #merge(pages: readonly SignedRecord[], sender: PeerName, nowMs: number): Slot[] {
-    const [updates, own]: [Slot[], Slot[]] = [[], []];
+  #merge(records: readonly SignedRecord[], sender: PeerName, nowMs: number): Slot[] {
+    const [updates, republished]: [Slot[], Slot[]] = [[], []];
     const changed = new Map<string, SignedRecord>();
-    for (const page of pages) {
-      if (!this.#isNew(page) || !this.#verify(page, sender, nowMs)) continue;
-      changed.set(`${page.origin} ${page.recordType}`, page);
-      if (page.origin === this.#deps.self) {
-        // This is our own record from before a restart. Republish the current content with a higher
-        // version. If there is none, keep a persistent record and clear any other.
-        this.#version = Math.max(this.#version, page.version);
+    for (const record of records) {
+      if (!this.#isNew(record) || !this.#verify(record, sender, nowMs)) continue;
+      changed.set(`${record.origin} ${record.recordType}`, record);
+      if (record.origin === this.#deps.self) {
+        // This is a local record from before a restart. Republish the current content with a higher
+        // version. If there is no current content, keep the old content of a persistent record and
+        // withdraw any other record.
+        this.#version = Math.max(this.#version, record.version);
         const old =
-          page.recordType < FIRST_PERSISTENT_RECORD_TYPE ? new Uint8Array(0) : page.content;
-        const content = this.#find(page)?.page.content ?? old;
-        own.push(this.#write(page.recordType, page.number, content));
-      } else updates.push(this.#put(page));
+          record.recordType < FIRST_PERSISTENT_RECORD_TYPE ? new Uint8Array(0) : record.content;
+        const content = this.#find(record)?.record.content ?? old;
+        republished.push(this.#write(record.recordType, record.number, content));
+      } else updates.push(this.#put(record));
     }
-    // Broadcast the replacements, because other peers have the old records too.
-    if (own.length > 0) this.sender.broadcast(new RecordUpdate(own));
-    for (const { origin: author, recordType: subject } of changed.values())
-      this.#notifySubscriber(author, subject);
+    // Broadcast the republished records, because other peers also have the old versions.
+    if (republished.length > 0) this.sender.broadcast(new RecordUpdate(republished));
+    for (const { origin, recordType } of changed.values())
+      this.#notifySubscriber(origin, recordType);
     this.#enforceLimits();
     return updates;
   }
@@ -262,87 +268,87 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     return [...(this.#origins.get(name)?.slots.values() ?? [])];
   }
 
-  #find({ origin: author, recordType: subject, number }: SignedRecord): Slot | undefined {
-    return this.#origins.get(author)?.slots.get(slotKey(subject, number));
+  #find({ origin, recordType, number }: SignedRecord): Slot | undefined {
+    return this.#origins.get(origin)?.slots.get(slotKey(recordType, number));
   }
 
   /**
    * Returns true if the record is newer than the stored one. The digest breaks ties, because a host
    * that was restored from a backup may reuse a version.
    */
-  #isNew(page: SignedRecord): boolean {
-    if (this.#origins.get(page.origin)?.isRefused === true) return false;
-    const known = this.#find(page);
-    if (known === undefined || page.version !== known.page.version) {
-      return page.version > (known?.page.version ?? -1);
+  #isNew(record: SignedRecord): boolean {
+    if (this.#origins.get(record.origin)?.isRefused === true) return false;
+    const known = this.#find(record);
+    if (known === undefined || record.version !== known.record.version) {
+      return record.version > (known?.record.version ?? -1);
     }
-    return recordDigest(page) > known.digest;
+    return recordDigest(record) > known.digest;
   }
 
   /**
    * Returns the origin's public key, undefined if the key is not known yet, or null if the network
    * has no host keys.
    */
-  #keyOf(author: PeerName): Uint8Array | null | undefined {
+  #keyOf(origin: PeerName): Uint8Array | null | undefined {
     const { keys, self } = this.#deps;
-    if (author === self) return keys?.hostKey.publicKey ?? null;
-    return keys === null ? null : (keys.keyOf(author) ?? undefined);
+    if (origin === self) return keys?.hostKey.publicKey ?? null;
+    return keys === null ? null : (keys.keyOf(origin) ?? undefined);
   }
 
   /**
    * Returns true if the record should be stored: its origin is present, or the record is
    * persistent.
    */
-  #isRetainable({ origin: author, recordType: subject, version }: SignedRecord): boolean {
+  #isRetainable({ origin, recordType, version }: SignedRecord): boolean {
     const { self, keys, isPresent, wallMs } = this.#deps;
-    if (author === self || isPresent(author)) return true;
-    if (subject < FIRST_PERSISTENT_RECORD_TYPE) return false;
+    if (origin === self || isPresent(origin)) return true;
+    if (recordType < FIRST_PERSISTENT_RECORD_TYPE) return false;
     // Without host keys there is no membership list, so expire records by age instead.
     return keys !== null || (version > wallMs() - KEEP_MS && this.#origins.size < MAX_PEERS);
   }
 
-  #verify(page: SignedRecord, sender: PeerName, nowMs: number): boolean {
-    const key = this.#keyOf(page.origin);
-    const isWaiting = key === undefined || !this.#isRetainable(page);
+  #verify(record: SignedRecord, sender: PeerName, nowMs: number): boolean {
+    const key = this.#keyOf(record.origin);
+    const isWaiting = key === undefined || !this.#isRetainable(record);
     if (key === null && !isWaiting) return true;
     if (isWaiting || !this.#rateLimiterFor(sender, nowMs).tryTake(nowMs)) {
-      this.#enqueue({ page, sender, sinceMs: nowMs });
+      this.#enqueue({ record, sender, sinceMs: nowMs });
       return false;
     }
-    const isValid = isRecordSignedBy(key ?? NO_HOST_KEY, page, this.#deps.isSigned ?? isSignedBy);
+    const isValid = isRecordSignedBy(key ?? NO_HOST_KEY, record, this.#deps.isSigned ?? isSignedBy);
     if (!isValid) this.#deps.count('records-forged');
     return isValid;
   }
 
-  #put(page: SignedRecord): Slot {
-    const author = this.#getOrCreateOrigin(page.origin);
-    const at = slotKey(page.recordType, page.number);
-    const slot = author.slots.get(at) ?? { page, digest: 0n, value: null };
-    const before = author.slots.has(at) ? sizeOf(slot.page) : 0;
-    author.digest ^= slot.digest;
-    Object.assign(slot, { page, digest: recordDigest(page), value: this.#decode(page) });
-    author.digest ^= slot.digest;
-    author.slots.set(at, slot);
-    author.bytes += sizeOf(page) - before;
-    this.#bytes += sizeOf(page) - before;
+  #put(record: SignedRecord): Slot {
+    const origin = this.#getOrCreateOrigin(record.origin);
+    const at = slotKey(record.recordType, record.number);
+    const slot = origin.slots.get(at) ?? { record, digest: 0n, value: null };
+    const before = origin.slots.has(at) ? sizeOf(slot.record) : 0;
+    origin.digest ^= slot.digest;
+    Object.assign(slot, { record, digest: recordDigest(record), value: this.#decode(record) });
+    origin.digest ^= slot.digest;
+    origin.slots.set(at, slot);
+    origin.bytes += sizeOf(record) - before;
+    this.#bytes += sizeOf(record) - before;
     return slot;
   }
 
   #getOrCreateOrigin(name: PeerName): Origin {
-    let author = this.#origins.get(name);
-    if (author === undefined) {
+    let origin = this.#origins.get(name);
+    if (origin === undefined) {
       const key = this.#keyOf(name) ?? null;
-      author = { key, slots: new Map(), digest: 0n, bytes: 0, isRefused: false, goneMs: null };
-      this.#origins.set(name, author);
+      origin = { key, slots: new Map(), digest: 0n, bytes: 0, isRefused: false, goneMs: null };
+      this.#origins.set(name, origin);
     }
-    return author;
+    return origin;
   }
 
-  #decode(page: SignedRecord): unknown {
-    const reader = this.#subscribers.get(page.recordType);
-    if (reader === undefined || page.content.length === 0) return null;
+  #decode(record: SignedRecord): unknown {
+    const subscriber = this.#subscribers.get(record.recordType);
+    if (subscriber === undefined || record.content.length === 0) return null;
     try {
-      return reader.decode(page.content, page);
+      return subscriber.decode(record.content, record);
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
       this.#deps.count('records-unreadable');
@@ -350,17 +356,17 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     }
   }
 
-  #notifySubscriber(name: PeerName, subject: number): void {
-    const reader = this.#subscribers.get(subject);
+  #notifySubscriber(name: PeerName, recordType: number): void {
+    const subscriber = this.#subscribers.get(recordType);
     if (
-      reader === undefined ||
-      (name === this.#deps.self && subject < FIRST_PERSISTENT_RECORD_TYPE)
+      subscriber === undefined ||
+      (name === this.#deps.self && recordType < FIRST_PERSISTENT_RECORD_TYPE)
     )
       return;
-    const slots = this.#slotsOf(name).filter(({ page }) => page.recordType === subject);
+    const slots = this.#slotsOf(name).filter(({ record }) => record.recordType === recordType);
     const read = slots.filter(({ value }) => value !== null);
-    read.sort((a, b) => a.page.version - b.page.version);
-    reader.onRecords(
+    read.sort((a, b) => a.record.version - b.record.version);
+    subscriber.onRecords(
       name,
       read.map(({ value }) => value),
     );
@@ -370,43 +376,43 @@ export class RecordStore implements GossipChannel, RecordPubSub {
    * Drops an origin's records if its key has changed, and its non-persistent records if it has left
    * the topology.
    */
-  #review(name: PeerName, author: Origin, nowMs: number): void {
+  #review(name: PeerName, origin: Origin, nowMs: number): void {
     const { self, isPresent } = this.#deps;
     if (name === self) return;
-    author.goneMs = isPresent(name) ? null : (author.goneMs ?? nowMs);
-    const leftMs = (author.goneMs ?? Number.NEGATIVE_INFINITY) + GRACE_MS - nowMs;
+    origin.goneMs = isPresent(name) ? null : (origin.goneMs ?? nowMs);
+    const leftMs = (origin.goneMs ?? Number.NEGATIVE_INFINITY) + GRACE_MS - nowMs;
     if (leftMs > 0) this.#reviewBy(nowMs + leftMs);
-    const hasKeyChanged = !equalBytes(this.#keyOf(name) ?? NO_HOST_KEY, author.key ?? NO_HOST_KEY);
+    const hasKeyChanged = !equalBytes(this.#keyOf(name) ?? NO_HOST_KEY, origin.key ?? NO_HOST_KEY);
     const gone = this.#slotsOf(name).filter(
-      ({ page }) => hasKeyChanged || (leftMs <= 0 && !this.#isRetainable(page)),
+      ({ record }) => hasKeyChanged || (leftMs <= 0 && !this.#isRetainable(record)),
     );
-    this.#remove(name, author, gone);
-    if (author.slots.size === 0 && (author.goneMs !== null || !author.isRefused)) {
+    this.#remove(name, origin, gone);
+    if (origin.slots.size === 0 && (origin.goneMs !== null || !origin.isRefused)) {
       this.#origins.delete(name);
     }
     // Queue the dropped records in case the origin returns, because neighbours will not resend
     // them.
-    for (const { page } of gone) this.#enqueue({ page, sender: name, sinceMs: nowMs });
+    for (const { record } of gone) this.#enqueue({ record, sender: name, sinceMs: nowMs });
   }
 
-  #remove(name: PeerName, author: Origin, slots: readonly Slot[]): void {
+  #remove(name: PeerName, origin: Origin, slots: readonly Slot[]): void {
     if (slots.length === 0) return;
-    for (const { page, digest } of slots) {
-      author.slots.delete(slotKey(page.recordType, page.number));
-      author.digest ^= digest;
-      author.bytes -= sizeOf(page);
-      this.#bytes -= sizeOf(page);
+    for (const { record, digest } of slots) {
+      origin.slots.delete(slotKey(record.recordType, record.number));
+      origin.digest ^= digest;
+      origin.bytes -= sizeOf(record);
+      this.#bytes -= sizeOf(record);
     }
-    for (const subject of this.#subscribers.keys()) this.#notifySubscriber(name, subject);
+    for (const recordType of this.#subscribers.keys()) this.#notifySubscriber(name, recordType);
   }
 
   #enforceLimits(): void {
     const others = (): [PeerName, Origin][] =>
       [...this.#origins].filter(([name]) => name !== this.#deps.self);
-    const refuse = ([name, author]: [PeerName, Origin]): void => {
-      author.isRefused = true;
+    const refuse = ([name, origin]: [PeerName, Origin]): void => {
+      origin.isRefused = true;
       this.#deps.count('records-too-many');
-      this.#remove(name, author, [...author.slots.values()]);
+      this.#remove(name, origin, [...origin.slots.values()]);
     };
     while (this.#bytes > MAX_BYTES) {
       refuse(others().reduce((most, one) => (one[1].bytes > most[1].bytes ? one : most)));
@@ -427,11 +433,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   #enqueue(waiting: Waiting): void {
-    const { page } = waiting;
-    const id = `${recordDigest(page)} ${toHex(page.signature ?? NO_HOST_KEY)}`;
+    const { record } = waiting;
+    const id = `${recordDigest(record)} ${toHex(record.signature ?? NO_HOST_KEY)}`;
     if (this.#waiting.has(id)) return;
     this.#waiting.set(id, waiting);
-    this.#waitingBytes += sizeOf(page);
+    this.#waitingBytes += sizeOf(record);
     this.#reviewBy(waiting.sinceMs + REVIEW_MS);
     for (const oldest of this.#waiting.keys()) {
       if (this.#waitingBytes <= MAX_WAITING_BYTES) break;
@@ -441,7 +447,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   #forget(id: string): void {
     const waiting = this.#waiting.get(id);
-    if (waiting !== undefined) this.#waitingBytes -= sizeOf(waiting.page);
+    if (waiting !== undefined) this.#waitingBytes -= sizeOf(waiting.record);
     this.#waiting.delete(id);
   }
 
@@ -449,7 +455,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   #retry(nowMs: number): GossipData | null {
     const ready: Waiting[] = [];
     for (const [id, one] of this.#waiting) {
-      const isReady = this.#keyOf(one.page.origin) !== undefined && this.#isRetainable(one.page);
+      const isReady =
+        this.#keyOf(one.record.origin) !== undefined && this.#isRetainable(one.record);
       if (isReady && ready.length >= MAX_RECORDS_PER_MESSAGE) {
         this.#reviewBy(nowMs + PAUSE_MS);
         break;
@@ -458,11 +465,11 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       this.#forget(id);
       if (isReady) ready.push(one);
     }
-    return toUpdate(ready.flatMap(({ page, sender }) => this.#merge([page], sender, nowMs)));
+    return toUpdate(ready.flatMap(({ record, sender }) => this.#merge([record], sender, nowMs)));
   }
 }
 
-const slotKey = (subject: number, number: number): number => subject * 0x1_0000 + number;
+const slotKey = (recordType: number, number: number): number => recordType * 0x1_0000 + number;
 const sizeOf = ({ content }: SignedRecord): number => RECORD_OVERHEAD_BYTES + content.length;
 
 /**
@@ -471,21 +478,21 @@ const sizeOf = ({ content }: SignedRecord): number => RECORD_OVERHEAD_BYTES + co
  */
 class RecordUpdate implements GossipData {
   /** The records to send. BOUNDED by the size of the store. */
-  readonly #places: ReadonlySet<Slot>;
+  readonly #slots: ReadonlySet<Slot>;
   /** Whether neighbours should compare digests instead of receiving the records. */
   readonly isBulk: boolean;
 
   constructor(slots: Iterable<Slot>, isBulk = false) {
-    this.#places = new Set(slots);
-    this.isBulk = isBulk || this.#places.size > MAX_PUSHED_RECORDS;
+    this.#slots = new Set(slots);
+    this.isBulk = isBulk || this.#slots.size > MAX_PUSHED_RECORDS;
   }
 
   encode(): Iterable<Uint8Array> {
-    return encodeSignedRecords([...this.#places].map(({ page }) => page));
+    return encodeSignedRecords([...this.#slots].map(({ record }) => record));
   }
 
   merge(other: GossipData): GossipData {
-    return new RecordUpdate([...this.#places, ...(other as RecordUpdate).#places]);
+    return new RecordUpdate([...this.#slots, ...(other as RecordUpdate).#slots]);
   }
 }
 

@@ -14,9 +14,9 @@ import { DecodeError } from '../../core/errors.js';
 import type { PeerName } from '../../core/peer-name.js';
 
 /**
- * The first persistent record type. Records of lower types expire a few seconds after their origin
- * leaves the topology. Persistent records stay while the origin is a member. This split tells a
- * router how long to keep record types that it does not recognise.
+ * The lowest record type that is persistent. Persistent records are kept while their origin is a
+ * member. Records of lower types expire a few seconds after their origin leaves the topology. The
+ * threshold lets a router handle record types that it does not recognise.
  */
 export const FIRST_PERSISTENT_RECORD_TYPE = 128;
 export const HOST_RECORD_TYPE = {
@@ -50,23 +50,23 @@ export interface RecordSubscriber<T> {
    * Decodes a record's content.
    * @throws {DecodeError} If the content is malformed. The record is then treated as empty.
    */
-  readonly decode: (content: Uint8Array, page: SignedRecord) => T;
+  readonly decode: (content: Uint8Array, record: SignedRecord) => T;
   /**
    * Called when an origin's records change or expire. Receives the origin's non-empty records,
    * oldest first.
    */
-  readonly onRecords: (author: PeerName, pages: readonly T[]) => void;
+  readonly onRecords: (origin: PeerName, records: readonly T[]) => void;
 }
 
 /** The interface through which components publish and subscribe to records. */
 export interface RecordPubSub {
   /** Registers the subscriber for a record type. Must be called before any records arrive. */
-  subscribe<T>(subject: number, reader: RecordSubscriber<T>): void;
+  subscribe<T>(recordType: number, reader: RecordSubscriber<T>): void;
   /** Replaces a local record and broadcasts it. Empty content withdraws the record. */
-  publish(subject: number, number: number, content: Uint8Array): void;
+  publish(recordType: number, number: number, content: Uint8Array): void;
   /**
-   * Whether the host publishes its own records. If so, other peers' claims about it must be
-   * ignored.
+   * Returns whether the host publishes signed records itself. If so, other peers' claims about that
+   * host must be ignored.
    */
   isOrigin(host: PeerName): boolean;
 }
@@ -79,10 +79,11 @@ export const MAX_RECORD_CONTENT_BYTES = 32 * 1024;
 export const MAX_RECORDS_PER_MESSAGE = 8;
 const LABEL = 'weave-net 3 page';
 
-export function* encodeSignedRecords(pages: readonly SignedRecord[]): Generator<Uint8Array> {
-  for (let at = 0; at < pages.length; at += MAX_RECORDS_PER_MESSAGE) {
+export function* encodeSignedRecords(records: readonly SignedRecord[]): Generator<Uint8Array> {
+  for (let at = 0; at < records.length; at += MAX_RECORDS_PER_MESSAGE) {
     const writer = new ByteWriter();
-    for (const page of pages.slice(at, at + MAX_RECORDS_PER_MESSAGE)) writePage(writer, page);
+    for (const record of records.slice(at, at + MAX_RECORDS_PER_MESSAGE))
+      writeRecord(writer, record);
     yield writer.finish();
   }
 }
@@ -94,32 +95,32 @@ export function* encodeSignedRecords(pages: readonly SignedRecord[]): Generator<
 export function decodeSignedRecords(payload: Uint8Array): SignedRecord[] {
   // Copy the payload, because the decoded records outlive the receive buffer.
   const reader = new ByteReader(new Uint8Array(payload));
-  const pages: SignedRecord[] = [];
+  const records: SignedRecord[] = [];
   while (reader.remaining > 0) {
-    const author = reader.u48be() as PeerName;
-    const [subject, number, version] = [reader.u8(), reader.u16be(), reader.u48be()];
+    const origin = reader.u48be() as PeerName;
+    const [recordType, number, version] = [reader.u8(), reader.u16be(), reader.u48be()];
     const signature = reader.bytes(reader.u8());
     const content = reader.bytes(reader.u16be());
-    pages.push({
-      origin: author,
-      recordType: subject,
+    records.push({
+      origin,
+      recordType,
       number,
       version,
       content,
       signature: signature.length === 0 ? null : signature,
     });
-    if (pages.length > MAX_RECORDS_PER_MESSAGE || content.length > MAX_RECORD_CONTENT_BYTES) {
+    if (records.length > MAX_RECORDS_PER_MESSAGE || content.length > MAX_RECORD_CONTENT_BYTES) {
       throw new DecodeError(
         'pages-invalid',
         'gossip message has too many records, or a record is too large',
       );
     }
   }
-  return pages;
+  return records;
 }
 
-export const signRecord = (key: HostKey, page: UnsignedRecord): Uint8Array =>
-  key.sign(LABEL, unsigned(page));
+export const signRecord = (key: HostKey, record: UnsignedRecord): Uint8Array =>
+  key.sign(LABEL, unsigned(record));
 
 /**
  * Verifies a record's signature. This takes about 0.2 ms, so callers must rate-limit it per
@@ -127,22 +128,23 @@ export const signRecord = (key: HostKey, page: UnsignedRecord): Uint8Array =>
  */
 export const isRecordSignedBy = (
   publicKey: Uint8Array,
-  page: SignedRecord,
+  record: SignedRecord,
   isSigned: typeof isSignedBy,
-): boolean => page.signature !== null && isSigned(publicKey, page.signature, LABEL, unsigned(page));
+): boolean =>
+  record.signature !== null && isSigned(publicKey, record.signature, LABEL, unsigned(record));
 
 /** Returns the digest that neighbours use to compare their copies of a record. */
-export const recordDigest = (page: UnsignedRecord): bigint => digest64(unsigned(page));
+export const recordDigest = (record: UnsignedRecord): bigint => digest64(unsigned(record));
 
-function unsigned(page: UnsignedRecord): Uint8Array {
+function unsigned(record: UnsignedRecord): Uint8Array {
   const writer = new ByteWriter();
-  writePage(writer, { ...page, signature: null });
+  writeRecord(writer, { ...record, signature: null });
   return writer.finish();
 }
 
-function writePage(writer: ByteWriter, page: SignedRecord): void {
-  const { origin: author, recordType: subject, number, version, signature, content } = page;
-  writer.u48be(author).u8(subject).u16be(number).u48be(version);
+function writeRecord(writer: ByteWriter, record: SignedRecord): void {
+  const { origin, recordType, number, version, signature, content } = record;
+  writer.u48be(origin).u8(recordType).u16be(number).u48be(version);
   writer.u8(signature?.length ?? 0).bytes(signature ?? new Uint8Array(0));
   writer.u16be(content.length).bytes(content);
 }

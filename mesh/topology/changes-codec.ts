@@ -62,14 +62,15 @@ export type ReceivedEntryHeader = (
   | Pick<EntryDelta, 'kind' | 'name' | 'version' | 'uidMark'>
 ) & {
   /**
-   * Whether the origin sent this update to us ahead of its other neighbours, which receive it
-   * within a second.
+   * Whether the origin sent this update to this router first. Its other neighbours receive the
+   * update within a second.
    */
   readonly isEarly: boolean;
 };
 
 /**
- * Target size of one update chunk, which takes 1 to 2 ms to process. The last entry may exceed it.
+ * Target size of one chunk of a topology update. A chunk takes 1 to 2 ms to process. The last entry
+ * may exceed this size.
  */
 export const UPDATE_CHUNK_BYTES = 12 * 1024;
 /** Maximum number of links in one chunk. Each link takes at least two bytes. */
@@ -273,7 +274,11 @@ class ChangesReader {
   #readNameIndex(): number {
     const nameIndex = Number(readLeb128(this.#bytes));
     if (nameIndex === 0) return this.#names.push(this.#bytes.u48be() as PeerName) - 1;
-    if (nameIndex > this.#names.length) throw new DecodeError('place-unknown', `name ${nameIndex}`);
+    if (nameIndex > this.#names.length)
+      throw new DecodeError(
+        'place-unknown',
+        `topology update refers to unknown peer name index ${nameIndex}`,
+      );
     return nameIndex - 1;
   }
 
@@ -290,7 +295,8 @@ class ChangesReader {
       const nameIndex = this.#readNameIndex();
       const flags = bytes.u8();
       if ((flags & LINK_FLAG.host) !== 0) {
-        // Truncate the host once here, because a payload may refer to it a million times.
+        // Truncate the host string here rather than on each use, because a payload may refer to it
+        // a million times.
         this.#hosts[nameIndex] =
           (flags & LINK_FLAG.ipv4) === 0
             ? truncateText(fromUtf8(bytes.bytes(bytes.u16be())), MAX_REMOTE_ADDRESS_LENGTH)
@@ -362,7 +368,10 @@ function remember<K, V>(map: Map<K, V>, key: K, value: V): V {
   return value;
 }
 
-/** Splits any string into a host and port from which `joinAddress` restores the original string. */
+/**
+ * Splits an address into a host and a port. The split is lossless for any string: `joinAddress`
+ * restores the input.
+ */
 function splitAddress(text: string): Address {
   const known = addressByText.get(text);
   if (known !== undefined) return known;

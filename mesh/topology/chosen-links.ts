@@ -21,17 +21,24 @@ import type { PeerName } from '../../core/peer-name.js';
 import type { Random } from '../../core/random.js';
 import type { PeerEntry } from './peer-entry.js';
 
-/** A peer with fewer links than this is always accepted. Three links tolerate two failures. */
+/**
+ * A peer with fewer links than this is accepted even at the connection limit. With three links, a
+ * peer survives two link failures.
+ */
 const ENOUGH_LINKS = 3;
-/** Hysteresis: connections are only closed once the network exceeds `eager` by this factor. */
+/**
+ * Connections are only closed once the network size exceeds the full-mesh limit (`eager`) by this
+ * factor, which provides hysteresis.
+ */
 const MARGIN = 1.25;
 const MAX_RINGS = 4;
-/** How long a connection is kept after the last frame of a workload. */
+/** How long a connection is kept after it last carried workload traffic. */
 export const LINK_IDLE_TIMEOUT_MS = 5 * 60_000;
-/** How long a connection is kept after neither end selects it any more. */
+/** How long a connection is kept once neither end needs it. */
 export const UNSELECTED_LINK_GRACE_MS = 60_000;
 /**
- * A shorter grace period that applies just after a neighbour has closed an unselected connection.
+ * A shorter grace period for unneeded connections. It applies just after a neighbour has closed
+ * one, so that the closures share a topology update.
  */
 const FOLLOWING_MS = 45_000;
 /** How long a router may have too few links before it dials every peer. */
@@ -39,8 +46,8 @@ const FEW_LINKS_TIMEOUT_MS = 10_000;
 /** Interval between checks for links that are no longer needed. */
 const REVIEW_INTERVAL_MS = 10_000;
 /**
- * The check interval while over the connection limit. A link change takes over a second to
- * propagate.
+ * Interval between link reviews while this router is over its connection limit. It allows for a
+ * link change to propagate, which takes over a second.
  */
 const OVER_LIMIT_INTERVAL_MS = 2_000;
 
@@ -56,7 +63,9 @@ export const parseEager = (feature: string | undefined): number =>
 type Peers = ReadonlyMap<PeerName, PeerEntry>;
 
 export interface LinkSelection {
-  /** The ring neighbours, whose connections take priority over the connection limit. */
+  /**
+   * The neighbours in the hash rings. Connections to them are made even at the connection limit.
+   */
   readonly ring: ReadonlySet<PeerName>;
   readonly peers: ReadonlySet<PeerName>;
   /** The selected peers that have recent workload traffic. */
@@ -82,14 +91,18 @@ export class LinkSelector {
   /** The minimum number of links that every peer should keep. */
   readonly #minLinks: number;
   /**
-   * When workload traffic was last exchanged with each peer. BOUNDED by the number of known peers.
+   * The time at which workload traffic was last exchanged with each peer. BOUNDED by the number of
+   * known peers.
    */
   readonly #traffic = new Map<PeerName, number>();
-  /** When each connected neighbour stopped being selected. BOUNDED by the number of connections. */
+  /**
+   * The time at which each connected neighbour stopped being selected. BOUNDED by the number of
+   * connections.
+   */
   #unchosen = new Map<PeerName, number>();
   #fewLinksSinceMs: number | null = null;
   readonly #random: Random;
-  /** When the next review is due, or null before `start`. */
+  /** The time at which the next link review is due, or null before `start`. */
   #reviewAtMs: number | null = null;
   /** Whether a neighbour has just closed a connection that neither end needed. */
   #isFollowing = false;
@@ -107,8 +120,8 @@ export class LinkSelector {
   }
 
   /**
-   * Records traffic with a peer. Returns true if there was no recent traffic, so the selection has
-   * changed.
+   * Records traffic with a peer. Returns true if the peer was idle before, which means that the set
+   * of selected peers has changed.
    */
   noteTraffic(peer: PeerName, nowMs: number): boolean {
     const isNew = !this.#hasTraffic(peer, nowMs);
@@ -161,9 +174,11 @@ export class LinkSelector {
     this.#reviewAtMs = nowMs;
   }
 
-  /** Returns when `review` is next due. */
+  /** Returns the time at which `review` is next due. */
   nextTimeout(): Timeout | null {
-    return this.#reviewAtMs === null ? null : { atMs: this.#reviewAtMs, reason: 'review of links' };
+    return this.#reviewAtMs === null
+      ? null
+      : { atMs: this.#reviewAtMs, reason: 'review unneeded links' };
   }
 
   /**
@@ -183,9 +198,10 @@ export class LinkSelector {
     const rings = new HashRings(peers.keys(), this.#rings);
     const hasEnoughLinks = (peer: PeerName): boolean =>
       this.#hasEnoughRingLinks(peer, peers, rings);
-    // Without discovery, all peers are selected as far as the limit allows.
+    // Keep all links if every peer is selected (as it is without discovery), or if this router has
+    // too few hash ring links.
     if ((chosen.all && !isOver) || !hasEnoughLinks(this.#self)) return [];
-    // Neighbours may have more rings than we do.
+    // Check all hash rings, because neighbours may use more rings than this router does.
     const others = isOver ? chosen.ring : ringNeighbours(this.#self, peers.keys());
     for (const neighbour of links.keys()) {
       const isWanted =
@@ -229,7 +245,8 @@ export class LinkSelector {
   }
 
   /**
-   * Returns true if the peer has enough links to its ring neighbours, which neither end will close.
+   * Returns whether the peer has enough links to its hash ring neighbours. Only those links count,
+   * because neither end ever closes them.
    */
   #hasEnoughRingLinks(name: PeerName, peers: Peers, rings: HashRings): boolean {
     const links = peers.get(name)?.connections;
@@ -241,8 +258,8 @@ export class LinkSelector {
   }
 
   /**
-   * Returns the required number of links, capped because a peer may have fewer distinct ring
-   * neighbours.
+   * Returns the number of links that a peer must keep. It never exceeds the peer's number of
+   * distinct hash ring neighbours.
    */
   #requiredLinks(ring: ReadonlySet<PeerName>): number {
     return Math.min(this.#minLinks, ring.size);
@@ -272,7 +289,7 @@ export function ringNeighbours(
   names: Iterable<PeerName>,
   rings = MAX_RINGS,
 ): Set<PeerName> {
-  const own = Array.from({ length: rings }, (_, ring) => ringPosition(self, ring));
+  const selfPosition = Array.from({ length: rings }, (_, ring) => ringPosition(self, ring));
   const before = new Array<PeerName>(rings);
   const after = new Array<PeerName>(rings);
   /** The ring distance to the closest predecessor and successor found so far. */
@@ -281,7 +298,7 @@ export function ringNeighbours(
   for (const name of names) {
     if (name === self) continue;
     for (let ring = 0; ring < rings; ring++) {
-      const distance = (ringPosition(name, ring) - (own[ring] as number)) >>> 0;
+      const distance = (ringPosition(name, ring) - (selfPosition[ring] as number)) >>> 0;
       const distanceBack = -distance >>> 0;
       if (distance < (afterBy[ring] as number)) {
         afterBy[ring] = distance;
@@ -298,8 +315,8 @@ export function ringNeighbours(
 }
 
 /**
- * Precomputed rings for looking up the neighbours of many peers. Construction costs about five
- * `ringNeighbours` calls, and each lookup is then a binary search.
+ * Precomputed hash rings for looking up the neighbours of many peers. Construction costs about as
+ * much as five `ringNeighbours` calls, and each lookup is then a binary search.
  */
 export class HashRings {
   readonly #names: readonly PeerName[];
@@ -325,11 +342,11 @@ export class HashRings {
     const before: PeerName[] = [];
     const after: PeerName[] = [];
     for (const [ring, order] of this.#orders.entries()) {
-      const own = ringPosition(self, ring) * order.length;
+      const selfPosition = ringPosition(self, ring) * order.length;
       let [from, to] = [0, order.length];
       while (from < to) {
         const middle = (from + to) >> 1;
-        if ((order[middle] as number) < own) from = middle + 1;
+        if ((order[middle] as number) < selfPosition) from = middle + 1;
         else to = middle;
       }
       before.push(...this.#next(order, from - 1, -1, self));

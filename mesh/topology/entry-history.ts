@@ -13,8 +13,8 @@ import type { DecodedPeer } from './topology-codec.js';
  */
 const MAX_LINKS = 64;
 /**
- * Neighbours may have missed recent updates, so a delta reaches back to the last announcement that
- * is at least this old, or at most MAX_ROUNDS announcements.
+ * How far back a delta reaches, in case neighbours have missed recent updates. A delta starts at
+ * the last announcement that is at least this old, but covers at most MAX_ROUNDS announcements.
  */
 const HEARD_MS = 10_000;
 const MAX_ROUNDS = 3;
@@ -42,7 +42,7 @@ export class EntryHistory {
   /** Recent link changes, oldest first. BOUNDED by MAX_LINKS. */
   readonly #changes: Change[] = [];
   #linkCount = 0;
-  /** The version after which the history is complete. */
+  /** The entry version after which all link changes are recorded. */
   #since: bigint;
   /** The last computed update, cached because it is sent to several neighbours. */
   #last: CachedUpdate | null = null;
@@ -52,7 +52,10 @@ export class EntryHistory {
     this.#since = version;
   }
 
-  /** Whether the entry has had at most one announcement, so that neighbours need it in full. */
+  /**
+   * Whether the entry has been announced at most once. If so, neighbours need the complete entry
+   * instead of a delta.
+   */
   get isNew(): boolean {
     return this.#rounds.length < 2;
   }

@@ -53,7 +53,7 @@ export interface LinkGraphs extends Graphs {
 interface CachedPeer {
   readonly name: PeerName;
   readonly number: number;
-  /** The generation of the last full read that included this peer. */
+  /** The sequence number of the last full read of the topology that included this peer. */
   reading: number;
   connections: RoutedPeer['connections'] | null;
   /** The remote peers' numbers, encoded as −1 − number if the link is not established. */
@@ -62,7 +62,7 @@ interface CachedPeer {
 
 const NO_LINKS = new Int32Array(0);
 const ABSENT = -1;
-/** Number of departed peers that the cache tolerates before it is rebuilt. */
+/** Number of departed peers that may stay in the cache before it is rebuilt. */
 const MAX_GONE = 1_000;
 
 export class LinkReader {

@@ -10,7 +10,10 @@ export interface PeerLink {
    */
   readonly remoteTcpAddr: string;
   readonly outbound: boolean;
-  /** Whether the reporting peer has confirmed that an overlay carries data in both directions. */
+  /**
+   * Whether the reporting peer has confirmed that an overlay transport carries data in both
+   * directions.
+   */
   readonly established: boolean;
 }
 

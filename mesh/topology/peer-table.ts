@@ -55,7 +55,7 @@ export interface PeerTableDeps {
 export interface TopologyEffects {
   /** Whether the local entry has changed and must be announced to neighbours. */
   readonly selfChanged: boolean;
-  /** Whether a short ID has moved to a different peer. */
+  /** Whether a short ID (a peer's ID in VXLAN headers) has moved to a different peer. */
   readonly mappingChanged: boolean;
 }
 
@@ -73,11 +73,17 @@ export interface UpdateResult extends TopologyEffects {
    * links.
    */
   readonly linked: ReadonlySet<PeerName>;
-  /** The peers for which the sender has the same entry version as we now have. */
+  /** The peers for which the sender's entry has the same version as the local table now has. */
   readonly shared: ReadonlySet<PeerName>;
-  /** The peers that sent this update early and will shortly announce it to all their neighbours. */
+  /**
+   * The peers that sent their update to this router first, and will shortly announce it to all
+   * their neighbours.
+   */
   readonly early: ReadonlySet<PeerName>;
-  /** A newer entry under our name, written by our previous run or by another host. */
+  /**
+   * A newer entry under the local peer name, written by this router's previous run or by another
+   * host.
+   */
   readonly rival: Pick<PeerEntry, 'uid' | 'nickname'> | null;
 }
 
@@ -85,8 +91,8 @@ export interface AddPeerResult extends TopologyEffects {
   readonly entry: PeerEntry;
   readonly created: boolean;
   /**
-   * Whether the table had a placeholder or an entry from a previous run, so that the peer needs the
-   * complete state.
+   * Whether the table had a placeholder or an entry from the peer's previous run. If so, the peer
+   * needs the complete gossip state.
    */
   readonly restarted: boolean;
 }
@@ -137,8 +143,8 @@ export class PeerTable {
   #changedLinks: Set<PeerName> | null = null;
   #revision = 0;
   /**
-   * Cached entry digests. They omit links, because the version determines the links. BOUNDED like
-   * #peers.
+   * Cached entry digests. A digest does not cover the entry's links, because the version determines
+   * them. BOUNDED like #peers.
    */
   readonly #digests = new Map<PeerName, bigint>();
   /** Entries whose cached digest is stale. BOUNDED like #peers. */
@@ -148,9 +154,9 @@ export class PeerTable {
   /** Entries added since the last garbage collection. BOUNDED like #peers. */
   readonly #recentlyAdded = new Set<PeerName>();
   /**
-   * Entries that were garbage-collected before any link to them arrived. A legacy peer announces
-   * its own links up to a second after relaying the entries behind them, and cannot be asked to
-   * resend. BOUNDED by MAX_PREMATURE.
+   * Entries that were garbage-collected before any link to their peer arrived. They are kept
+   * because a legacy peer may announce its link to a peer up to a second after relaying that peer's
+   * entry, and cannot be asked to resend the entry. BOUNDED by MAX_PREMATURE.
    */
   readonly #premature = new Map<PeerName, DecodedPeer>();
   readonly #counters = {
@@ -451,8 +457,8 @@ export class PeerTable {
   }
 
   /**
-   * Discards the entries that arrived before their links, because their hosts may since have
-   * restarted.
+   * Discards the entries that were kept while waiting for a link to their peer, because those peers
+   * may since have restarted.
    */
   forgetPremature(): void {
     this.#premature.clear();
@@ -502,8 +508,8 @@ export class PeerTable {
   }
 
   /**
-   * Returns the keyless peers in an update that exceed the limit and get no entry. Links to them
-   * are kept but unusable.
+   * Returns the peers in an update that have no host key and exceed MAX_KEYLESS_PEERS. These peers
+   * get no entry, so links to them are stored but unusable.
    */
   #excessKeylessPeers(update: readonly DecodedPeer[]): ReadonlySet<PeerName> {
     const fresh = new Set<PeerName>();
@@ -548,10 +554,10 @@ export class PeerTable {
   }
 
   /**
-   * Handles a received entry with our own name, and supersedes it unless it is outdated. An entry
-   * with a different UID is from our previous run or another host. A newer entry with our UID is
-   * forged, corrupt or from a clone of this VM. In both cases, peers would ignore our updates until
-   * our version exceeded it.
+   * Handles a received entry that has the local peer name, and supersedes it unless it is outdated.
+   * An entry with a different UID is from this router's previous run or from another host. A newer
+   * entry with the local UID is forged, corrupt or from a clone of this VM. In both cases, peers
+   * would ignore local updates until the local version exceeded that entry's version.
    *
    * Returns true if the entry had a different UID and had to be superseded.
    */
@@ -658,8 +664,8 @@ export class PeerTable {
   }
 
   /**
-   * Picks a new short ID if another peer now owns ours. Call this after applying a whole update, so
-   * that the new ID is really free.
+   * Picks a new short ID if another peer now owns the local one. Call this only after applying a
+   * whole update, so that the new ID is known to be free.
    */
   #claimShortId(effects: MutableEffects): void {
     const { name, shortId } = this.#self;
@@ -692,8 +698,8 @@ function emptyEntry(name: PeerName): MutableEntry {
 }
 
 /**
- * Increments an entry's version. At the maximum version the UID is incremented instead, because the
- * higher UID wins a tie and wrapping to 0 would make every other entry newer.
+ * Increments an entry's version. At the maximum version, the UID is incremented instead, because
+ * the higher UID wins a tie. Wrapping the version to 0 would make all older entries look newer.
  */
 function advance(entry: MutableEntry): void {
   if (entry.version < MAX_VERSION) entry.version += 1n;

@@ -13,30 +13,35 @@ import { Routes, type TopologyView } from './routes.js';
 
 export const RECALCULATION_DELAY_MS = 100;
 /**
- * Changes to other peers' links are debounced by one millisecond per this many steps
- * (`Routes.cost`). That is 0.3 s for 200 hosts with ten links each.
+ * The debounce delay for changes to other peers' links is one millisecond per this many units of
+ * `Routes.cost`. That gives 0.3 s for 200 hosts with ten links each.
  */
 const COST_PER_DELAY_MS = 10;
 const MAX_DELAY_MS = 1_000;
 /**
- * Minimum time between recalculations on demand, so that a flood of gossip can't use up the CPU.
+ * Minimum interval between on-demand route recalculations, so that a flood of gossip cannot exhaust
+ * the CPU.
  */
 const MIN_RECALCULATION_GAP_MS = 25;
 /**
- * The cost below which a topology counts as small: about 50 fully meshed hosts, or 250 with ten
- * links each.
+ * The route calculation cost below which a topology counts as small. It corresponds to about 50
+ * fully meshed hosts, or 250 hosts with ten links each.
  */
 const SMALL_COST = 4_000;
 /**
- * Recalculations are spaced by one millisecond per this many steps (`Routes.cost`). A topology with
- * a million links takes a third of a second, and is recalculated once per second.
+ * The pause between route recalculations is one millisecond per this many units of `Routes.cost`. A
+ * topology with a million links takes a third of a second to calculate, and is recalculated once
+ * per second.
  */
 const COST_PER_PAUSE_MS = 2_000;
-/** Minimum pause as a multiple of the measured recalculation time, which protects slow hosts. */
+/**
+ * Minimum pause between route recalculations, as a multiple of the measured calculation time. It
+ * bounds the CPU usage on slow hosts.
+ */
 const PAUSE_PER_WORK = 3;
 /**
- * Token bucket for the CPU time spent on broadcast routes for new sources: the burst in
- * milliseconds, and the refill rate as a fraction of one CPU.
+ * CPU budget for computing the broadcast routes of new sources. It is a token bucket: the burst is
+ * in milliseconds, and the refill rate is a fraction of one CPU.
  */
 const WALK_BUDGET_MS = 250;
 const WALK_SHARE = 0.1;

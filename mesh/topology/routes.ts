@@ -48,7 +48,8 @@ export class Routes {
   /** The cached result of `unicastAll`, or null until it is first needed. */
   #unicastAll: ReadonlyMap<PeerName, PeerName> | null;
   /**
-   * The inputs of the strict tables, kept so that the next calculation can reuse unchanged tables.
+   * The intermediate results for the tables over established links. They are kept so that the next
+   * calculation can reuse unchanged tables.
    */
   #strictHops: Int32Array = NO_INDEXES;
   #strictMissed: readonly Int32Array[] = [];
@@ -65,7 +66,9 @@ export class Routes {
   readonly #broadcastAll = new Map<PeerName, readonly PeerName[]>();
   #weighted: { readonly names: readonly PeerName[]; readonly weights: Int32Array } | null = null;
 
-  /** Computes the strict tables, reusing those of `last` if they are unchanged. */
+  /**
+   * Computes the tables over established links, reusing the tables of `last` if they are unchanged.
+   */
   constructor(
     { names, indexOf, all, strict }: LinkGraphs,
     self: PeerName,
@@ -237,7 +240,7 @@ export class Routes {
     return groups;
   }
 
-  /** Builds the strict broadcast table from the result of `#findMissed`. */
+  /** Builds the broadcast table over established links from the result of `#findMissed`. */
   #strictBroadcastTable(): ReadonlyMap<PeerName, readonly PeerName[]> {
     const names = this.#names;
     const [neighbours = NO_INDEXES, ...groups] = this.#strictMissed;

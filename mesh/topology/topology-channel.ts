@@ -24,20 +24,20 @@ const MAX_CHANGES_BYTES = 384 * 1024;
 /** Approximate memory used by one name in a set. */
 const BYTES_PER_NAME = 40;
 /**
- * Updates with more changed or new peers than these limits trigger a digest comparison instead,
- * because neighbours probably receive the same entries from other peers.
+ * An update with more changed or new peers than these limits is not sent. Digests are compared
+ * instead, because neighbours probably receive the same entries from other peers.
  */
 const MAX_CHANGED_PEERS = 32;
 const MAX_NEW_PEERS = 8;
 
-/** For each entry, the neighbours that have sent us its current version. */
+/** For each topology entry, the neighbours from which its current version has been received. */
 export type SendersByEntry = ReadonlyMap<PeerName, ReadonlySet<PeerName>>;
 
 /**
  * A pending topology update, stored as a set of peer names. BOUNDED by the number of known peers.
  */
 class TopologyUpdate implements GossipData {
-  /** Whether this update precedes the announcement to all neighbours. */
+  /** Whether this update goes to one neighbour ahead of the announcement to all neighbours. */
   isEarly = false;
   readonly #topology: PeerTable;
   readonly #names: ReadonlySet<PeerName>;
@@ -45,7 +45,7 @@ class TopologyUpdate implements GossipData {
    * A mutable reference to #names if this object owns the set, so that later merges can add to it
    * in place.
    */
-  #own: Set<PeerName> | null = null;
+  #mutableNames: Set<PeerName> | null = null;
   #encoded: readonly Uint8Array[] = [];
   #encodedRevision = -1;
   /** Whether to send complete entries instead of deltas. */
@@ -123,14 +123,14 @@ class TopologyUpdate implements GossipData {
     if (!(other instanceof TopologyUpdate))
       throw new Error('cannot merge gossip data from a different channel');
     this.isEarly &&= other.isEarly;
-    if (this.#own === null) {
+    if (this.#mutableNames === null) {
       const names = new Set([...this.#names, ...other.#names]);
       const isComplete = this.#isComplete || other.#isComplete;
       const merged = new TopologyUpdate(this.#topology, names, isComplete);
-      merged.#own = names;
+      merged.#mutableNames = names;
       return merged;
     }
-    for (const name of other.#names) this.#own.add(name);
+    for (const name of other.#names) this.#mutableNames.add(name);
     this.#isComplete ||= other.#isComplete;
     this.#encodedRevision = -1;
     return this;
@@ -175,12 +175,15 @@ export class TopologyChannel implements GossipChannel {
       : new TopologyUpdate(this.#deps.topology, names, false, receivedFrom);
   }
 
-  /** Returns an update with the local entry, for a neighbour that needs it ahead of the others. */
+  /**
+   * Returns an update with the local entry, for a neighbour that needs it before the regular
+   * announcement.
+   */
   earlyUpdate(): GossipData {
     const { topology } = this.#deps;
-    const news = new TopologyUpdate(topology, new Set([topology.self.name]), false);
-    news.isEarly = true;
-    return news;
+    const update = new TopologyUpdate(topology, new Set([topology.self.name]), false);
+    update.isEarly = true;
+    return update;
   }
 
   cut(payload: Uint8Array): Iterable<Uint8Array> {
@@ -200,7 +203,8 @@ export class TopologyChannel implements GossipChannel {
   }
 
   /**
-   * Merges a topology broadcast, which only older releases send.
+   * Merges a topology broadcast. This router never broadcasts topology updates, but older Weave Net
+   * releases do.
    * @throws {DecodeError} If the update is invalid.
    */
   onGossipBroadcast(payload: Uint8Array, source: PeerName, nowMs: number): GossipData | null {

@@ -33,37 +33,39 @@ const LOSS_DELAY_MS = 20;
  */
 const RELAY_DELAY_MS = 200;
 /**
- * The relay delay per peer, which applies above 500 peers and is capped at twice RELAY_DELAY_MS.
+ * The relay delay per peer in the topology. It takes effect above 500 peers, and the total is
+ * capped at twice RELAY_DELAY_MS.
  */
 const RELAY_MS_PER_PEER = 0.4;
 /**
- * Number of neighbours to compare digests with after a bulk update. The others usually get the
- * update from other peers, and all neighbours are compared after SETTLE_DELAY_MS.
+ * Number of neighbours with which digests are compared immediately after a bulk update. The
+ * remaining neighbours usually get the update from other peers, and are compared after
+ * SETTLE_DELAY_MS.
  */
 const BULK_NEIGHBOURS = 1;
 const SETTLE_DELAY_MS = 1_000;
 /**
- * Delay before comparing digests on a new outbound link, so that a burst of new links is covered at
- * once.
+ * Delay before comparing digests on a new outbound link, so that one comparison covers a burst of
+ * new links.
  */
 const OUTBOUND_SYNC_DELAY_MS = 100;
 /**
- * The longer delay for inbound links. By then, the initiator's comparison has usually synchronised
- * both ends.
+ * Delay before comparing digests on a new inbound link. By then, the initiator's comparison has
+ * usually synchronised both ends.
  */
 const INBOUND_SYNC_DELAY_MS = 500;
 /**
- * How long to wait for the origin of an early update to announce it to all neighbours, before
- * relaying it ourselves.
+ * How long to delay relaying an update that its origin sent to this router first. The origin
+ * normally announces it to all its neighbours within this time.
  */
 const EARLY_MS = UPDATE_DELAY_MS + 2 * RELAY_DELAY_MS;
 const COLLECTION_DELAY_MS = 1_000;
-/** How long to keep entries that arrived before any link to them. */
+/** How long to keep topology entries that arrived before any link to their peer. */
 const PREMATURE_MS = 2 * UPDATE_DELAY_MS;
 const MAX_COLLECTION_DELAY_MS = 10_000;
 /**
- * Garbage collection visits about 15,000 links per millisecond, so this makes the pause about three
- * times as long as a collection.
+ * The pause between garbage collections is one millisecond per this many links. A collection visits
+ * about 15,000 links per millisecond, so the pause is about three times as long as a collection.
  */
 const LINKS_PER_COLLECTION_PAUSE_MS = 5_000;
 
@@ -88,7 +90,10 @@ export interface TopologyDeps extends PeerTableDeps {
   readonly onForwarding: (tables: ForwardingTables) => void;
   /** Called when other peers report links, which may contain new addresses to dial. */
   readonly onAddressesLearnt: (nowMs: number) => void;
-  /** Called when an entry with our name arrives from our previous run or from another host. */
+  /**
+   * Called when an entry with the local peer name arrives from this router's previous run or from
+   * another host.
+   */
   readonly onRival: (rival: NonNullable<UpdateResult['rival']>, nowMs: number) => void;
   /** Called when a peer is removed from the table because it is no longer reachable. */
   readonly onPeerRemoved: (name: PeerName) => void;
@@ -111,18 +116,19 @@ export class Topology {
    */
   #changed = new Map<PeerName, Set<PeerName>>();
   #updateAtMs: number | null = null;
-  /** When the local entry is next announced, or null if it is unchanged. */
-  #ownAtMs: number | null = null;
+  /** The time at which the local entry is next announced, or null if it is unchanged. */
+  #localAnnouncementAtMs: number | null = null;
   /** Whether #updateAtMs already accounts for entries that are waiting to be relayed. */
   #isRelaying = false;
   #settleAtMs: number | null = null;
   /**
-   * When to compare topology digests with each new neighbour. BOUNDED by the number of local links.
+   * The time at which to compare topology digests with each new neighbour. BOUNDED by the number of
+   * local links.
    */
   readonly #pendingComparisons = new Map<PeerName, number>();
   /**
-   * Entries received early, which their origins will announce shortly. BOUNDED by the number of
-   * known peers.
+   * Entries that their origins sent to this router first, and will shortly announce to all
+   * neighbours. BOUNDED by the number of known peers.
    */
   readonly #early = new Set<PeerName>();
   #earlyAtMs: number | null = null;
@@ -206,7 +212,7 @@ export class Topology {
     return needsFullState;
   }
 
-  /** Records whether an overlay currently carries data to and from the neighbour. */
+  /** Records whether an overlay transport currently carries data to and from the neighbour. */
   linkEstablished(name: PeerName, works: boolean, nowMs: number): void {
     if (!this.table.setEstablished(name, works)) return;
     this.#linksChanged([], nowMs);
@@ -215,8 +221,11 @@ export class Topology {
     else {
       // Announce the loss quickly. The neighbour may keep sending on the dead link until the update
       // reaches it.
-      this.#ownAtMs = Math.min(this.#ownAtMs ?? Infinity, nowMs + LOSS_DELAY_MS);
-      this.#updateAtMs = Math.min(this.#updateAtMs ?? Infinity, this.#ownAtMs);
+      this.#localAnnouncementAtMs = Math.min(
+        this.#localAnnouncementAtMs ?? Infinity,
+        nowMs + LOSS_DELAY_MS,
+      );
+      this.#updateAtMs = Math.min(this.#updateAtMs ?? Infinity, this.#localAnnouncementAtMs);
     }
   }
 
@@ -284,15 +293,15 @@ export class Topology {
   nextTimeout(): Timeout | null {
     const update = wakeUp(this.#updateAtMs, 'topology update');
     const collection = wakeUp(this.#collectAtMs, 'garbage collection');
-    const fetch = wakeUp(this.#fetchAtMs, 'missing entries');
+    const fetch = wakeUp(this.#fetchAtMs, 'fetch missing topology entries');
     const compareAtMs = this.#comparisonAtMs();
     const settle = wakeUp(compareAtMs === Infinity ? null : compareAtMs, 'topology comparison');
-    const early = wakeUp(this.#earlyAtMs, 'early news');
+    const early = wakeUp(this.#earlyAtMs, 'relay early topology updates');
     const own = earliestTimeout(
       earliestTimeout(update, collection),
       earliestTimeout(earliestTimeout(fetch, settle), early),
     );
-    const forget = wakeUp(this.#forgetAtMs, 'premature entries');
+    const forget = wakeUp(this.#forgetAtMs, 'expire unlinked topology entries');
     return earliestTimeout(earliestTimeout(own, forget), this.routes.nextTimeout());
   }
 
@@ -309,8 +318,8 @@ export class Topology {
     for (const name of [this.table.self.name, ...others]) {
       this.#changed.set(name, new Set());
     }
-    this.#ownAtMs ??= nowMs + UPDATE_DELAY_MS;
-    this.#updateAtMs ??= this.#ownAtMs;
+    this.#localAnnouncementAtMs ??= nowMs + UPDATE_DELAY_MS;
+    this.#updateAtMs ??= this.#localAnnouncementAtMs;
   }
 
   #compareWithNewNeighbours(nowMs: number): void {
@@ -323,19 +332,19 @@ export class Topology {
 
   #sendUpdates(nowMs: number): void {
     const self = this.table.self.name;
-    const isOwnDue = this.#ownAtMs === null || nowMs >= this.#ownAtMs;
-    if (isOwnDue) this.#ownAtMs = null;
-    this.#updateAtMs = this.#ownAtMs;
+    const isOwnDue = this.#localAnnouncementAtMs === null || nowMs >= this.#localAnnouncementAtMs;
+    if (isOwnDue) this.#localAnnouncementAtMs = null;
+    this.#updateAtMs = this.#localAnnouncementAtMs;
     this.#isRelaying = false;
     const known = [...this.#changed.keys()].filter((name) => this.table.peers.has(name));
     const names = new Set(known);
     if (!isOwnDue) names.delete(self);
     this.table.noteAnnounced(names, nowMs);
-    const news = this.#channel.deltaUpdate(names, this.#changed);
+    const updates = this.#channel.deltaUpdate(names, this.#changed);
     this.#changed = isOwnDue ? new Map() : new Map([[self, new Set()]]);
-    if (news === null) return;
-    if (news.isBulk === true) this.compareSoon(nowMs);
-    this.#sender?.spreadLimited(news, BULK_NEIGHBOURS);
+    if (updates === null) return;
+    if (updates.isBulk === true) this.compareSoon(nowMs);
+    this.#sender?.spreadLimited(updates, BULK_NEIGHBOURS);
   }
 
   /** Schedules the follow-up work after a received update has been merged into the table. */
@@ -344,11 +353,11 @@ export class Topology {
     for (const name of missing) this.#missing.set(name, sender);
     for (const name of linked) this.#linked.set(name, sender);
     if (missing.size + linked.size > 0) this.#fetchAtMs ??= nowMs + RELAY_DELAY_MS;
-    const news = [...improved].filter((name) => !early.has(name));
-    for (const name of shared) if (!early.has(name) && this.#early.has(name)) news.push(name);
+    const updates = [...improved].filter((name) => !early.has(name));
+    for (const name of shared) if (!early.has(name) && this.#early.has(name)) updates.push(name);
     for (const name of improved) if (early.has(name)) this.#early.add(name);
     if (this.#early.size > 0) this.#earlyAtMs ??= nowMs + EARLY_MS;
-    this.#relay(news, nowMs);
+    this.#relay(updates, nowMs);
     if (improved.size > 0) {
       this.#deps.onAddressesLearnt(nowMs);
       this.routes.request(nowMs, this.#confirmsLocalLink(improved));
@@ -401,15 +410,17 @@ export class Topology {
   }
 
   /**
-   * Returns true if enough time has passed since the last garbage collection. This only limits very
-   * large topologies.
+   * Returns whether enough time has passed since the last garbage collection. The pause is only
+   * significant in very large topologies.
    */
   #mayCollect(nowMs: number): boolean {
     const pauseMs = Math.floor(this.routes.routes.linkCount / LINKS_PER_COLLECTION_PAUSE_MS);
     return nowMs - this.#collectedMs >= pauseMs;
   }
 
-  /** Returns when the next digest comparison is due, or Infinity if none is scheduled. */
+  /**
+   * Returns the time at which the next digest comparison is due, or Infinity if none is scheduled.
+   */
   #comparisonAtMs(): number {
     return Math.min(this.#settleAtMs ?? Infinity, ...this.#pendingComparisons.values());
   }

@@ -11,13 +11,13 @@ import type { PeerName } from '../../core/peer-name.js';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/record.js';
 
 /**
- * The step by which a limit is raised. It lasts for years of normal use, and an attacker needs 2^31
- * rounds to exhaust all versions.
+ * The amount by which a version limit is raised. One step lasts for years of normal use, and an
+ * attacker needs 2^31 steps to exhaust all versions.
  */
 const HEADROOM = 2n ** 32n;
 /**
- * The highest forged version of the local entry that this host supersedes. Legacy peers accept and
- * relay any version.
+ * The highest version of a forged local entry that this host will supersede. Such versions can
+ * arrive because legacy peers relay entries without checking limits.
  */
 const MAX_SUPERSEDED_VERSION = 2n ** 63n;
 const MAX_VERSION = 2n ** 64n - 1n;
@@ -62,11 +62,11 @@ export class VersionLimits {
 
   /** Raises the published local limit if necessary. Call this before announcing the version. */
   cover(version: bigint): void {
-    const { self, records: book } = this.#deps;
+    const { self, records } = this.#deps;
     if (version <= this.#limitOf(self)) return;
     const limit = version < MAX_VERSION - HEADROOM ? version + HEADROOM : MAX_VERSION;
     this.#limits.set(self, limit);
-    book.publish(HOST_RECORD_TYPE.versionLimit, 0, new ByteWriter().u64be(limit).finish());
+    records.publish(HOST_RECORD_TYPE.versionLimit, 0, new ByteWriter().u64be(limit).finish());
   }
 
   #limitOf(host: PeerName): bigint {

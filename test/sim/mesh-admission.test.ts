@@ -242,7 +242,7 @@ test('peers use the best working overlay, and refuse the connection if they have
     network.runUntil(() => isFullMesh([a, b]), MINUTE, 'connection');
     network.run(2_000);
     assert.equal(only(a).overlay, 'fastdp');
-    assert.equal(only(a).overlayReason, 'fastdp is the best working overlay.');
+    assert.equal(only(a).overlayReason, 'fastdp is the best working transport.');
     const [connId] = a.overlays[0]?.links.keys() ?? [];
     a.overlays[0]?.onEvent({ type: 'failed', connId: connId as number, code: 'x', reason: 'gone' });
     network.run(1_000);

@@ -1,12 +1,13 @@
 /**
- * Members on both sides of an original must know each other's keys, else they can't tell what the
- * other ones say of themselves from what the original makes up. Between neighbours of ours that is
- * the work of members-exchange.ts; originals have no sessions for it, but pass this channel on
- * unread.
+ * Gossips member identities through legacy peers. Members that are connected only through a legacy
+ * peer need each other's keys to distinguish authentic announcements from forged ones. Adjacent v3
+ * peers exchange keys in members-exchange.ts. Legacy peers do not support that exchange, but they
+ * relay this channel without parsing it.
  *
- *   our host ── all cards with marks ──> original ──> hosts of ours behind it
+ *   v3 peer ── all identities with admission tags ──> legacy peer ──> other v3 peers
  *
- * The marks prove the cards, whoever passes them on. Rosters have the password, and never go here.
+ * The admission tags authenticate the identities, regardless of which peer relays them. Membership
+ * lists contain the network password, so they are never sent on this channel.
  */
 import type { PeerName } from '../../../core/peer-name.js';
 import type {
@@ -19,33 +20,37 @@ import { decodeMessage, encodeMessage, MAX_HOSTS } from '../messages.js';
 
 export class CardsChannel implements PartialGossipChannel {
   readonly name = 'cards';
-  /** Set by the owner of this channel. */
+  /** Sends this channel's gossip. The owner of the channel sets it. */
   sender: TopologyGossipSender | null = null;
   readonly #members: Members;
   readonly #state: GossipData = {
     encode: () => this.#encode(),
-    // Neighbours of ours.
+    // v3 neighbours receive identities through the membership exchange, so they get nothing here.
     encodeShort: () => [],
     merge: () => this.#state,
   };
 
-  /** See `Members.keyChanges`. */
-  #told = -1;
+  /** The value of `Members.keyChanges` when the identities were last sent. */
+  #sentKeyChanges = -1;
 
   constructor(members: Members) {
     this.#members = members;
   }
 
-  /** To be called when `members` has changed. */
-  tell(originals: Iterable<PeerName>): void {
-    if (this.#told === this.#members.keyChanges) return;
-    this.#told = this.#members.keyChanges;
-    for (const original of originals) this.sender?.neighbour(original, this.#state);
+  /**
+   * Sends all identities to the given legacy peers if any key has changed. Call it after every
+   * membership change.
+   */
+  tell(legacyPeers: Iterable<PeerName>): void {
+    if (this.#sentKeyChanges === this.#members.keyChanges) return;
+    this.#sentKeyChanges = this.#members.keyChanges;
+    for (const legacyPeer of legacyPeers) this.sender?.neighbour(legacyPeer, this.#state);
   }
 
   /**
-   * What is new changes `members`, so other originals hear of it as well.
-   * @throws {DecodeError}
+   * Merges received identities. New identities change the membership state, which causes them to be
+   * sent to the other legacy neighbours.
+   * @throws {DecodeError} If the payload is malformed.
    */
   onGossip(payload: Uint8Array): null {
     const message = decodeMessage(payload);
@@ -61,8 +66,8 @@ export class CardsChannel implements PartialGossipChannel {
 
   *#encode(): Iterable<Uint8Array> {
     const cards = this.#members.cards();
-    for (let at = 0; at < cards.length; at += MAX_HOSTS) {
-      const hosts = cards.slice(at, at + MAX_HOSTS);
+    for (let offset = 0; offset < cards.length; offset += MAX_HOSTS) {
+      const hosts = cards.slice(offset, offset + MAX_HOSTS);
       yield encodeMessage({ kind: 'tell', hasMore: false, roster: null, hosts });
     }
   }

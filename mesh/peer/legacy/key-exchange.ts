@@ -62,8 +62,8 @@ const MAX_PROOF_BYTES = 1024;
  */
 const MAX_DEFINITIONS = 8;
 /**
- * Size of the random, undecryptable message that is sent in place of our features when refusing a
- * peer.
+ * Size of the random, undecryptable message that is sent instead of the feature map when a peer is
+ * refused.
  */
 const REFUSAL_BYTES = 48;
 
@@ -87,8 +87,8 @@ export class LegacyKeyExchange implements KeyExchange {
   #frames: FrameCodec | null = null;
   #featuresSent = false;
   /**
-   * The peer's identity, during a probe. The probe introduces itself with that same identity,
-   * because every router quietly drops a connection to itself.
+   * The peer's identity, which is only set during a probe. The probe presents that same identity,
+   * because routers silently drop connections to themselves.
    */
   #mirrored: LocalIdentity | null = null;
   #definitions = 0;
@@ -231,11 +231,11 @@ export class LegacyKeyExchange implements KeyExchange {
   }
 
   #finish(features: FeatureMap, parsed: ParsedFeatures, codec: MessageCodec): HandshakeResult {
-    const { connectionId, ...said } = parsed;
+    const { connectionId, ...peerInfo } = parsed;
     this.#isDone = true;
     return {
       introduction: {
-        ...said,
+        ...peerInfo,
         features,
         version: this.#options.version,
         sessionKey: this.#sessionKey,

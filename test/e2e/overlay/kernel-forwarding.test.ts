@@ -123,7 +123,7 @@ e2e(
     assert.match(body, /^weave_mesh_events_total\{event="overlay-switched"\} [2-9]$/m);
     assert.match(
       readFileSync(h1.router?.logPath ?? '', 'utf8'),
-      /connection switched overlay .*overlay=sleeve .*no reply from the peer/,
+      /connection switched transport .*overlay=sleeve .*no reply from the peer/,
     );
   },
 );

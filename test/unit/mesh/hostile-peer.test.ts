@@ -255,7 +255,7 @@ test('a multi-megabyte topology is processed in chunks, and an error in a later 
     if (isDamaged) payload.fill(255, payload.length - 100);
     sendMessage(4, encodeGossip({ channel: 'topology', source: remoteName, payload }));
     let parts = 0;
-    for (; mesh.nextTimeout()?.reason === 'rest of a large message'; parts++) {
+    for (; mesh.nextTimeout()?.reason === 'next chunk of a large gossip message'; parts++) {
       if (parts === 0) assert.equal(mesh.topology.peers.size, 2);
       pass(30);
     }

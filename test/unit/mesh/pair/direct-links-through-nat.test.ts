@@ -54,7 +54,7 @@ class Host {
       want: () => this.log.push('want'),
       candidates: () => this.candidates,
       hasSession: () => false,
-      isOwn: (ip) => ip.startsWith('10.32.'),
+      isOverlayAddress: (ip) => ip.startsWith('10.32.'),
       onChange: () => {
         this.changes += 1;
       },

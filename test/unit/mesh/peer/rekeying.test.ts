@@ -92,7 +92,7 @@ test('both sides derive the same new key every three minutes', () => {
   const seen = new Set<string>();
   for (let round = 1; round <= 3; round++) {
     const nowMs = round * REKEY_INTERVAL_MS;
-    assert.deepEqual(initiatorSide.machine.nextTimeout(), { atMs: nowMs, reason: 'fresh keys' });
+    assert.deepEqual(initiatorSide.machine.nextTimeout(), { atMs: nowMs, reason: 'session rekey' });
     assert.equal(responderSide.machine.nextTimeout(), null);
     initiatorSide.machine.handleTimeout(nowMs - 1);
     assert.equal(initiatorSide.sent.length, 0);
