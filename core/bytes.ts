@@ -17,7 +17,11 @@ export function toHex(bytes: Uint8Array): string {
  * @throws {DecodeError} `hex-invalid` unless the string has an even number of hex digits.
  */
 export function fromHex(text: string): Uint8Array {
-  if (!HEX.test(text)) throw new DecodeError('hex-invalid', 'not a string of hex digit pairs');
+  if (!HEX.test(text))
+    throw new DecodeError(
+      'hex-invalid',
+      'invalid hex string: expected an even number of hex digits',
+    );
   return new Uint8Array(Buffer.from(text, 'hex'));
 }
 
@@ -40,8 +44,8 @@ export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
 }
 
 /**
- * Number of unused buffer bytes, beyond its own length, that a view may retain before `compact`
- * copies it.
+ * `compactBytes` copies a view if the unused part of its buffer exceeds the view's length by more
+ * than this number of bytes.
  */
 const MAX_WASTED_BYTES = 4096;
 
@@ -136,13 +140,13 @@ export class ByteReader {
   }
 }
 
-/** Maximum size of a buffer that is kept for reuse by the next writer. */
+/** Maximum size of a buffer that is kept for reuse by the next `ByteWriter`. */
 const MAX_SPARE_BYTES = 65_536;
 const NO_VIEW = new DataView(new ArrayBuffer(0));
 
 /**
- * The largest buffer left by a finished writer. It is reused because allocating costs more than
- * writing a typical message.
+ * The largest buffer that a finished `ByteWriter` has released. The next writer reuses it, because
+ * allocating a buffer takes longer than writing a typical message.
  */
 let spare: DataView = NO_VIEW;
 

@@ -10,8 +10,8 @@ export const isContainerId = (text: string): boolean => /^[0-9a-f]{64}$/.test(te
 export const DEFAULT_ENGINE_SOCKETS = ['/var/run/docker.sock', '/run/podman/podman.sock'];
 
 /**
- * A `stopped` container still exists and may be started. This includes containers that have never
- * run.
+ * The life-cycle state of a container. A `stopped` container still exists and can be started, even
+ * if it has never run. A `gone` container has been removed.
  */
 export type ContainerState = 'running' | 'stopped' | 'gone';
 

@@ -6,8 +6,9 @@ import type { Logger } from './log.js';
 import type { Random } from './random.js';
 
 /**
- * A service receives this as `env` among its dependencies. State machines don't: they take the
- * time and their source of randomness as explicit parameters (docs/state-machines.md).
+ * The shared facilities that a service receives as its `env` dependency. State machines do not use
+ * `Env`. They take the time and a random source as explicit parameters (see
+ * docs/state-machines.md).
  */
 export interface Env {
   readonly clock: Clock;

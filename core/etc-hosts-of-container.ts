@@ -58,11 +58,11 @@ export function removeFromHosts(
   { names, addresses }: Pick<HostsChange, 'names' | 'addresses'>,
 ): string {
   const { foreign, own, waiting } = split(text);
-  const left = own.filter((line) => !addresses.includes(line.split('\t')[0] ?? ''));
-  const isNamed = left.some((line) => definesName(line, names));
+  const remaining = own.filter((line) => !addresses.includes(line.split('\t')[0] ?? ''));
+  const isNamed = remaining.some((line) => definesName(line, names));
   return join({
     foreign: isNamed ? foreign : [...foreign, ...waiting],
-    own: left,
+    own: remaining,
     waiting: isNamed ? waiting : [],
   });
 }
@@ -70,7 +70,7 @@ export function removeFromHosts(
 interface HostsSections {
   readonly foreign: readonly string[];
   readonly own: readonly string[];
-  /** The engine's entries that are currently commented out. */
+  /** The entries that the container engine wrote and that Weave Net has commented out. */
   readonly waiting: readonly string[];
 }
 
@@ -79,11 +79,11 @@ function split(text: string): HostsSections {
   if (lines.at(-1) === '') lines.pop();
   const [begin, end] = [lines.indexOf(BEGIN), lines.indexOf(END)];
   if (begin < 0 || end < begin) return { foreign: lines, own: [], waiting: [] };
-  const ours = lines.slice(begin + 1, end);
+  const managedLines = lines.slice(begin + 1, end);
   return {
     foreign: [...lines.slice(0, begin), ...lines.slice(end + 1)],
-    own: ours.filter((line) => !line.startsWith(DISABLED_PREFIX)),
-    waiting: ours.flatMap((line) =>
+    own: managedLines.filter((line) => !line.startsWith(DISABLED_PREFIX)),
+    waiting: managedLines.flatMap((line) =>
       line.startsWith(DISABLED_PREFIX) ? line.slice(DISABLED_PREFIX.length) : [],
     ),
   };
@@ -91,8 +91,8 @@ function split(text: string): HostsSections {
 
 function join({ foreign, own, waiting }: HostsSections): string {
   const hidden = waiting.map((line) => `${DISABLED_PREFIX}${line}`);
-  const ours = own.length + hidden.length === 0 ? [] : [BEGIN, ...own, ...hidden, END];
-  return `${[...foreign, ...ours].join('\n')}\n`;
+  const managedLines = own.length + hidden.length === 0 ? [] : [BEGIN, ...own, ...hidden, END];
+  return `${[...foreign, ...managedLines].join('\n')}\n`;
 }
 
 /**

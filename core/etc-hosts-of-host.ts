@@ -36,7 +36,7 @@ export const managedHostsLines = (text: string): string[] => text.split('\n').fi
  * @param hostName This host's name. It gets no alias, because that would change the host's FQDN.
  */
 function withShortNames(
-  own: readonly string[],
+  managedLines: readonly string[],
   others: readonly string[],
   hostName: string,
 ): string[] {
@@ -44,26 +44,34 @@ function withShortNames(
     others.filter((line) => HAS_SHORT_NAME.test(line)).flatMap(parseHostsLineNames),
   );
   taken.add(hostName.toLowerCase().split('.')[0] ?? '');
-  return own.map((line) => {
+  return managedLines.map((line) => {
     const short = /\t([^.]+)\./.exec(line)?.[1] ?? '';
     return short === '' || taken.has(short) ? line : line.replace(' ', ` ${short} `);
   });
 }
 
 /**
- * Returns the file content with the managed lines replaced by `own`. An empty list removes all
- * managed lines.
+ * Returns the file content with the lines that Weave Net manages replaced by `managedLines`. An
+ * empty list removes all managed lines.
  * @param hostName This host's name; see `withShortNames`.
  */
-export function withMeshHosts(text: string, own: readonly string[], hostName = ''): string {
+export function withMeshHosts(
+  text: string,
+  managedLines: readonly string[],
+  hostName = '',
+): string {
   const lines = text.split('\n');
   const first = lines.findIndex(isManagedLine);
-  if (first < 0 && own.length === 0) return text;
+  if (first < 0 && managedLines.length === 0) return text;
   // If the file has no managed lines yet, append them at the end.
   const at = first >= 0 ? first : lines.at(-1) === '' ? lines.length - 1 : lines.length;
   const [before, after] = [lines.slice(0, at), lines.slice(at)].map((part) =>
     part.filter((line) => !isManagedLine(line)),
   ) as [string[], string[]];
-  const all = [...before, ...withShortNames(own, [...before, ...after], hostName), ...after];
+  const all = [
+    ...before,
+    ...withShortNames(managedLines, [...before, ...after], hostName),
+    ...after,
+  ];
   return all.at(-1) === '' || first >= 0 ? all.join('\n') : `${all.join('\n')}\n`;
 }

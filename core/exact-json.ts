@@ -5,14 +5,14 @@
  * Source: docs/reference/http-api.md 8, test/vectors/data/status-pages.json.
  */
 
-const present = new WeakSet<object>();
+const listsKeptWhenEmpty = new WeakSet<object>();
 
 /**
  * Marks every list within a value so that it is serialised as `[]` rather than `null` when empty.
  */
 export function keepEmptyLists<T>(value: T): T {
   if (typeof value !== 'object' || value === null) return value;
-  if (Array.isArray(value)) present.add(value);
+  if (Array.isArray(value)) listsKeptWhenEmpty.add(value);
   for (const inner of Object.values(value)) keepEmptyLists(inner);
   return value;
 }
@@ -52,7 +52,7 @@ export function reportJson(value: unknown, indent = 0): string {
 }
 
 /** Number of string fragments to buffer before joining them. */
-const PIECES = 1024;
+const MAX_FRAGMENTS = 1024;
 
 /**
  * Builds JSON from a flat list of fragments. This avoids concatenating nested strings, which is
@@ -61,8 +61,10 @@ const PIECES = 1024;
 class ReportWriter {
   readonly #indent: number;
   readonly #colon: string;
-  /** Buffered fragments. BOUNDED by PIECES plus the few that one value adds. */
-  readonly #pieces: string[] = [];
+  /**
+   * Buffered JSON fragments. BOUNDED by MAX_FRAGMENTS, plus the few fragments that one value adds.
+   */
+  readonly #fragments: string[] = [];
   #text = '';
 
   constructor(indent: number) {
@@ -76,31 +78,31 @@ class ReportWriter {
   }
 
   write(value: unknown, depth: number): void {
-    if (this.#pieces.length >= PIECES) this.#join();
-    if (value === null || value === undefined) this.#pieces.push('null');
+    if (this.#fragments.length >= MAX_FRAGMENTS) this.#join();
+    if (value === null || value === undefined) this.#fragments.push('null');
     else if (typeof value === 'string') this.#writeText(value);
-    else if (typeof value !== 'object') this.#pieces.push(String(value));
+    else if (typeof value !== 'object') this.#fragments.push(String(value));
     else if (Array.isArray(value)) this.#writeList(value, depth);
     else this.#writeObject(value, depth);
   }
 
   #writeText(text: string): void {
-    if (PLAIN.test(text)) this.#pieces.push('"', text, '"');
-    else this.#pieces.push(quote(text));
+    if (PLAIN.test(text)) this.#fragments.push('"', text, '"');
+    else this.#fragments.push(quote(text));
   }
 
   #writeList(list: readonly unknown[], depth: number): void {
     if (list.length === 0) {
-      this.#pieces.push(present.has(list) ? '[]' : 'null');
+      this.#fragments.push(listsKeptWhenEmpty.has(list) ? '[]' : 'null');
       return;
     }
     const separator = `,${this.#lineBreak(depth + 1)}`;
-    this.#pieces.push('[', this.#lineBreak(depth + 1));
+    this.#fragments.push('[', this.#lineBreak(depth + 1));
     for (let index = 0; index < list.length; index++) {
-      if (index > 0) this.#pieces.push(separator);
+      if (index > 0) this.#fragments.push(separator);
       this.write(list[index], depth + 1);
     }
-    this.#pieces.push(this.#lineBreak(depth), ']');
+    this.#fragments.push(this.#lineBreak(depth), ']');
   }
 
   #writeObject(value: object, depth: number): void {
@@ -109,19 +111,19 @@ class ReportWriter {
     for (const key of Object.keys(value)) {
       const field = (value as Record<string, unknown>)[key];
       if (field === undefined) continue;
-      this.#pieces.push(opening, inner);
+      this.#fragments.push(opening, inner);
       this.#writeText(key);
-      this.#pieces.push(this.#colon);
+      this.#fragments.push(this.#colon);
       this.write(field, depth + 1);
       opening = ',';
     }
-    if (opening === '{') this.#pieces.push('{}');
-    else this.#pieces.push(this.#lineBreak(depth), '}');
+    if (opening === '{') this.#fragments.push('{}');
+    else this.#fragments.push(this.#lineBreak(depth), '}');
   }
 
   #join(): void {
-    this.#text += this.#pieces.join('');
-    this.#pieces.length = 0;
+    this.#text += this.#fragments.join('');
+    this.#fragments.length = 0;
   }
 
   #lineBreak(depth: number): string {

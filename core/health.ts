@@ -1,6 +1,6 @@
 /**
- * Tracks the current warnings, which `weave status`, the metrics and `weave doctor` report. A warning
- * is logged only when it first appears, so a periodic check can set it again on every run.
+ * Tracks the current warnings, which `weave status`, the metrics and `weave doctor` report. A
+ * warning is logged only when it first appears, so a periodic check can set it again on every run.
  */
 import type { Clock } from './clock.js';
 import type { Logger } from './log.js';

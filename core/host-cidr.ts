@@ -17,7 +17,7 @@ import { toIpv4 } from './ipv4.js';
 export const MULTICAST_NETWORK = '224.0.0.0/4';
 
 const RESERVED: readonly (readonly [Cidr, string])[] = [
-  [parseCidr('0.0.0.0/8'), 'an address of "this" network'],
+  [parseCidr('0.0.0.0/8'), 'a reserved address ("this network", RFC 1122)'],
   [parseCidr('127.0.0.0/8'), 'a loopback address'],
   [parseCidr(MULTICAST_NETWORK), 'a multicast address'],
   [parseCidr('240.0.0.0/4'), 'a reserved address'],

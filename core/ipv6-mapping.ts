@@ -26,9 +26,10 @@ export const DERIVED_IPV6_PREFIX_BITS = 96;
 const PREFIX_BYTES = DERIVED_IPV6_PREFIX_BITS / 8;
 
 /**
- * Derives a unique local prefix (RFC 4193) from the IPv4 range. The prefix must not depend on
- * secrets, because workloads could use it to guess them. It also must not depend on the founding
- * hosts, because pods and Docker networks cannot be renumbered when two networks merge.
+ * Derives the default IPv6 unique local prefix (RFC 4193) from the IPv4 allocation range. The
+ * prefix must not depend on a secret, because workloads could use the prefix to guess that secret.
+ * It must not depend on which hosts created the network either, because pods and Docker networks
+ * cannot be renumbered when two networks merge.
  */
 export function defaultIpv6Range(ipv4Range: Cidr): Cidr {
   const digest = digest64(`weave-net ${formatCidr(networkOf(ipv4Range))}`);
@@ -60,8 +61,8 @@ export class Ipv6Mapping {
   }
 
   /**
-   * Returns the IPv4 address that the allocator tracks for an address, or null for an IPv6 address
-   * outside the prefix.
+   * Returns the IPv4 address from which an IPv6 address was derived. An IPv4 address is returned
+   * unchanged. Returns null for an IPv6 address outside the overlay's IPv6 prefix.
    */
   toIpv4(address: Ip): Ip | null {
     if (!isIpv6(address)) return address;
@@ -80,8 +81,8 @@ export class Ipv6Mapping {
   }
 
   /**
-   * Like `toIpv4Cidr`, but for user input.
-   * @throws {RequestError} `ipv6-outside` if the address is not within the prefix.
+   * Converts a user-supplied CIDR to the corresponding IPv4 CIDR.
+   * @throws {RequestError} `ipv6-outside` if it is an IPv6 CIDR outside the overlay's IPv6 prefix.
    */
   requireIpv4Cidr(cidr: Cidr): Cidr {
     const ipv4 = this.toIpv4Cidr(cidr);
@@ -102,11 +103,13 @@ export class Ipv6Mapping {
   diff(present: readonly Cidr[], given: readonly Cidr[]) {
     const has = (list: readonly Cidr[], { address }: Cidr): boolean =>
       list.some((one) => one.address === address);
-    const own = present.filter((cidr) => has(given, cidr));
-    const expected = this.withDerived(own);
+    const assigned = present.filter((cidr) => has(given, cidr));
+    const expected = this.withDerived(assigned);
     const wasDerived = (cidr: Cidr): boolean => {
       const former = new Ipv6Mapping(isIpv6(cidr.address) ? cidr : null);
-      const derived = own.flatMap((one) => (isIpv6(one.address) ? [] : (former.toIpv6(one) ?? [])));
+      const derived = assigned.flatMap((one) =>
+        isIpv6(one.address) ? [] : (former.toIpv6(one) ?? []),
+      );
       return derived.some((candidate) => formatCidr(candidate) === formatCidr(cidr));
     };
     return {
@@ -139,8 +142,8 @@ export class Ipv6Mapping {
   }
 
   /**
-   * Returns one address per allocation. A derived IPv6 address is kept only if its IPv4 address is
-   * absent, and IPv6 addresses outside the prefix are dropped.
+   * Removes each derived IPv6 address whose IPv4 address is also in the list, leaving one address
+   * per allocation. Also removes IPv6 addresses outside the overlay's IPv6 prefix.
    */
   withoutDerived(cidrs: readonly Cidr[]): readonly Cidr[] {
     const present = new Set(cidrs.map(({ address }) => address));

@@ -1,25 +1,38 @@
 /**
- * Declares a JSON endpoint of the control API. The declarations are in `api/`, and both sides are
- * derived from them: `getRoute` and `postRoute` serve endpoints, and `RouterClient.call` calls them.
+ * Declares a JSON endpoint of the control API. The declarations are in `api/`, and are shared by
+ * the server and the client. `getRoute` and `postRoute` serve an endpoint, and `RouterClient.call`
+ * calls it.
  */
 
 export interface EndpointOptions {
-  /** How long the client waits for the response, or null for no limit. Defaults by method. */
+  /**
+   * How long the client waits for the response, or null for no limit. The default depends on the
+   * HTTP method.
+   */
   readonly timeoutMs?: number | null;
-  /** The error that the client reports on a 404, which means that the feature is disabled. */
+  /**
+   * The error message that the client shows for a 404 response. That status means that the
+   * endpoint's feature is disabled.
+   */
   readonly disabledMessage?: string;
 }
 
 interface EndpointBase<Request, Reply> extends EndpointOptions {
   readonly path: string;
-  /** Carries the two types for the compiler. It is never set. */
+  /**
+   * A phantom field that carries the request and reply types for the TypeScript compiler. It is
+   * never set at runtime.
+   */
   readonly types?: { readonly request: Request; readonly reply: Reply };
 }
 
 /** A read-only endpoint. Its request is a set of query parameters. */
 export interface GetEndpoint<Query, Reply> extends EndpointBase<Query, Reply> {
   readonly method: 'GET';
-  /** The names of the query parameters. If there are any, the server rejects all other names. */
+  /**
+   * The names of the accepted query parameters. Unless this list is empty, the server rejects any
+   * other parameter.
+   */
   readonly query: readonly string[];
 }
 

@@ -3,10 +3,10 @@
  * limit, defined either here or next to its only user.
  */
 
-/** Maximum number of additional data plane threads. See "Lanes" in fastdp/README.md. */
+/** Maximum number of lanes, which are additional data-plane threads. See fastdp/README.md. */
 export const MAX_LANES = 3;
 export const DEFAULT_CONNECTION_LIMIT = 200;
-/** Largest network, in hosts, that forms a full mesh by default. */
+/** The default maximum number of hosts for which every host connects to every other host. */
 export const DEFAULT_FULL_MESH_LIMIT = 50;
 /** Maximum size of a control frame, encrypted or not, excluding its length field. */
 export const MAX_CONTROL_FRAME_BYTES = 10 * 1024 * 1024;

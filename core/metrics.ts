@@ -32,8 +32,8 @@ export const gauge = <Input>(
 ): MetricFamily<Input> => ['gauge', ...([name, help, read] as const)];
 
 /**
- * A metric with fixed samples. The library's own metrics hold state, whereas these are read from
- * the status report on each scrape.
+ * A Prometheus metric whose samples are supplied at construction. The client library's metric
+ * classes accumulate values, but these samples are read from the status report on each scrape.
  */
 class ReadMetric extends Gauge {
   readonly #text: Awaited<ReturnType<Gauge['get']>>;

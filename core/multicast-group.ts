@@ -20,16 +20,19 @@ export type GroupMessage =
   | { readonly type: 'report'; readonly mac: Mac; readonly reports: readonly GroupReport[] }
   /** The sender issued a membership query or advertised itself as a multicast router. */
   | { readonly type: 'router'; readonly mac: Mac }
-  /** A new MAC address appeared on the bridge. It may have joined groups while on another host. */
+  /**
+   * A new MAC address appeared on the bridge. Its workload may have joined multicast groups before
+   * migrating from another host.
+   */
   | { readonly type: 'arrived'; readonly mac: Mac }
-  /** Some messages were dropped because they arrived too quickly. */
+  /** The data plane dropped some multicast events because they arrived too quickly. */
   | { readonly type: 'missed' };
 
 export interface GroupReport {
   readonly group: MulticastGroup;
   /**
-   * Whether the report is a leave. The sender may still be a member, because leaving a single
-   * source is reported the same way.
+   * Whether this is a leave report. The sender may still be a member of the group, because it sends
+   * the same kind of report when it unsubscribes from a single multicast source.
    */
   readonly isLeaving: boolean;
 }

@@ -79,8 +79,8 @@ export interface TraceStep {
   readonly handle: number | null;
   readonly isDrop: boolean;
   /**
-   * Whether the packet has an output interface. This is reported only for the first event in each
-   * hook.
+   * Whether the packet has an output interface. The kernel reports this only in the first trace
+   * event of each netfilter hook.
    */
   readonly isRouted: boolean;
   /** The packet from its IP header onwards. It is empty except in the first event of each hook. */

@@ -7,7 +7,7 @@ import { isUnicastNetwork } from './host-cidr.js';
 import { type Cidr, networkOf, parseCidr } from './ip.js';
 import { isSocketPath, parseListenAddress } from './listen-address.js';
 
-/** PATH_MAX, excluding the terminating NUL. */
+/** Maximum path length in bytes: PATH_MAX, excluding the terminating NUL. */
 const MAX_PATH_BYTES = 4095;
 
 export interface OptionSpec<Schema extends z.ZodType = z.ZodType> {
@@ -26,18 +26,18 @@ export interface OptionSpec<Schema extends z.ZodType = z.ZodType> {
 
 export const valueOption = <Schema extends z.ZodType>(
   schema: Schema,
-  meaning: string,
+  description: string,
   fallback = '',
   env?: string,
 ): OptionSpec<Schema> => ({
   schema,
   switch: false,
   default: fallback,
-  description: meaning,
+  description,
   ...(env === undefined ? {} : { env }),
 });
-export const flagOption = (meaning: string, env?: string) => ({
-  ...valueOption(onOff, meaning, 'false', env),
+export const flagOption = (description: string, env?: string) => ({
+  ...valueOption(onOff, description, 'false', env),
   switch: true,
 });
 

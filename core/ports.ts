@@ -2,7 +2,7 @@
 
 export const BASE_PORT = 6783;
 /**
- * Returns the UDP port of an additional lane, numbered from 1. With the default mesh port, lanes
- * use 6804 to 6806.
+ * Returns the UDP port of a lane (an additional data-plane thread). Lanes are numbered from 1. With
+ * the default mesh port, they use ports 6804 to 6806.
  */
 export const lanePort = (meshPort: number, lane: number): number => meshPort + 20 + lane;

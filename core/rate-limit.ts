@@ -6,8 +6,9 @@ export interface TokenBucketOptions {
 }
 
 /**
- * Threshold for a whole token, with a tolerance for floating-point error. Without it, a caller that
- * waits until `nextTokenMs` could repeatedly find the bucket just short of a token.
+ * The token count that is treated as one whole token. It is slightly below 1 to tolerate
+ * floating-point error. Otherwise, a caller that waits until `nextTokenMs` could still find no
+ * token.
  */
 const WHOLE_TOKEN = 1 - 1e-9;
 

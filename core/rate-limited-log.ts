@@ -6,7 +6,7 @@ import type { LogFields, Logger } from './log.js';
 import { TokenBucket } from './rate-limit.js';
 
 const BURST = 10;
-const ONE_PER_MS = 10_000;
+const REFILL_INTERVAL_MS = 10_000;
 /**
  * Maximum number of message kinds with their own token bucket. Additional kinds share one bucket.
  */
@@ -48,7 +48,7 @@ export class RateLimitedLog {
     const name = this.#kinds.has(kind) || this.#kinds.size < MAX_KINDS ? kind : OVERFLOW_KIND;
     let entry = this.#kinds.get(name);
     if (entry === undefined) {
-      const bucket = new TokenBucket({ capacity: BURST, refillMs: ONE_PER_MS }, nowMs);
+      const bucket = new TokenBucket({ capacity: BURST, refillMs: REFILL_INTERVAL_MS }, nowMs);
       entry = { bucket, suppressed: 0 };
       this.#kinds.set(name, entry);
     }

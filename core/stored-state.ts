@@ -1,7 +1,9 @@
 /** A feature's view of `state.json`. The feature declares the schema of its keys in `state.ts`. */
 export interface StoredState<State> {
   readonly state: Readonly<State>;
-  /** Changes some keys. The file is written shortly afterwards, and retried if that fails. */
+  /**
+   * Updates the given keys. The file is written shortly afterwards, and a failed write is retried.
+   */
   update(change: Partial<State>): void;
   /** Writes pending changes now. */
   flush(): Promise<void>;

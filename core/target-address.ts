@@ -6,11 +6,12 @@ import { RequestError } from './errors.js';
 import { toUnicastIp } from './host-cidr.js';
 import { formatEndpoint, type Ip, isIpv6, isLinkLocal, toIp } from './ip.js';
 
-/** A target whose host name has not been resolved yet. */
+/** A peer address to connect to. Its host name has not been resolved yet. */
 export interface ParsedTarget {
   /**
    * The address as the user entered it, with IPv6 addresses normalised to `2001:db8::7` or
-   * `[2001:db8::7]:6783`. It is the key for the target table and for `weave forget`.
+   * `[2001:db8::7]:6783`. This string identifies the connection target, for example in `weave
+   * forget`.
    */
   readonly text: string;
   /** The host name or IP address, without brackets. */
@@ -62,14 +63,15 @@ export function parseTargetAddress(text: string): ParsedTarget {
   const isValid =
     bracketed === undefined ? ip !== null || isName(host) : host.includes(':') && ip !== null;
   if (!isValid || outOfRange) throw fail(', should be host[:port]');
-  // Port 0 means "no port", as in Weave Net 2.
+  // As in Weave Net 2, treat port 0 as if no port had been specified.
   const realPort = port !== null && /^0+$/.test(port) ? null : port;
   if (ip === null || !isIpv6(ip)) return { text, host: ip ?? host, ip, port: realPort };
   return { text: realPort === null ? ip : `[${ip}]:${realPort}`, host: ip, ip, port: realPort };
 }
 
 /**
- * Normalises a peer address for lookup in the target table. Invalid input is returned unchanged.
+ * Normalises a peer address so that it can be used to look up a connection target. Invalid input is
+ * returned unchanged.
  */
 export function targetKey(text: string): string {
   try {

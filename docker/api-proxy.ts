@@ -52,14 +52,15 @@ export class ApiProxy {
   readonly #log: Logger;
   readonly #server = createServer({ allowHalfOpen: true }, (client) => this.#accept(client));
   /**
-   * The HTTP server that parses creation requests. It does not listen; `#accept` passes it
-   * connections.
+   * The HTTP server that parses container creation requests. It has no listening socket, and
+   * receives its connections from `#accept`.
    */
   readonly #createServer = createHttpServer((request, response) => {
     void this.#create(request, response);
   });
   /**
-   * Open client connections. BOUNDED by the number of clients, which have root privileges anyway.
+   * Open client connections. BOUNDED only by the number of clients. No limit is enforced, because
+   * access to the Docker API is equivalent to root access.
    */
   readonly #clients = new Set<Socket>();
 

@@ -17,8 +17,9 @@ const PING_TIMEOUT_MS = 1000;
  */
 const CHANGE_TIMEOUT_MS = 60_000;
 /**
- * Minimum time to wait for an inspect response before concluding that the container is being
- * started.
+ * Minimum time to wait for the response to a container inspect request. The engine blocks such
+ * requests while it starts the container, so a slower response means that the container is
+ * starting.
  */
 const MIN_INSPECT_MS = 150;
 const INSPECT_FACTOR = 5;
@@ -93,8 +94,8 @@ export interface DockerContainerConfig {
 export class DockerEngines {
   readonly #sockets: readonly string[];
   /**
-   * Whether each socket that has responded belongs to Docker rather than Podman. BOUNDED by the
-   * number of sockets.
+   * Maps each engine socket that has responded to true for Docker, or false for Podman. BOUNDED by
+   * the number of sockets.
    */
   readonly #isDocker = new Map<string, boolean>();
 
@@ -286,8 +287,8 @@ export class DockerEngines {
       }),
     );
     const waitMs = Math.max(MIN_INSPECT_MS, INSPECT_FACTOR * (performance.now() - startedMs));
-    // Exclude Podman, whose prompt 404 says nothing about the containers of a Docker engine that is
-    // still starting.
+    // Ignore Podman. It immediately returns 404 for Docker's containers, which would wrongly
+    // suggest that they are not starting.
     if (responding.some((socket) => !this.#isDocker.has(socket)))
       await this.#detectDocker(responding);
     const dockerSockets = responding.filter((socket) => this.#isDocker.get(socket) !== false);
@@ -301,7 +302,8 @@ export class DockerEngines {
         const { status } = await engineCall(socket, request);
         if (status !== 200) throw failed(`${status}`);
       });
-      // Wait until one engine returns the container, or until every engine has failed to.
+      // Wait until one engine has returned the container, or until the request has failed on every
+      // engine.
       await Promise.any(replies).catch(() => {});
       unanswered.delete(id);
     };

@@ -56,8 +56,8 @@ export interface DockerServiceDeps {
   readonly workloads: WorkloadRegistryRunner;
   readonly workloadStore: WorkloadStore;
   /**
-   * The socket of the "weave" driver, if it was opened early because the router is a managed
-   * plugin.
+   * The socket of the "weave" network driver if it is already open, or null. It is opened early
+   * when the router runs as a Docker managed plugin.
    */
   readonly opened: PluginSocket | null;
   /** The address allocator, or null if IPAM is disabled. */
@@ -183,8 +183,8 @@ export class DockerService implements WorkloadListener {
     this.#stopChecks = () => {
       for (const stop of stops) stop();
     };
-    // The containers may have been listed before we subscribed, so replay that event. Don't await
-    // it, because the engine may be blocked on a call to the plugin.
+    // Replay the "containers listed" event, which may have fired before this service subscribed.
+    // Don't await the result, because the engine may be blocked on a call to the plugin.
     void workloads.handleListed();
   }
 
@@ -263,8 +263,8 @@ export class DockerService implements WorkloadListener {
   }
 
   /**
-   * Reconciles with the engines after their containers have been listed. Events may have been
-   * missed before that.
+   * Reconciles the plugin's state with the container engines after their containers have been
+   * listed. This compensates for any container events that were missed.
    */
   async handleContainersListed(): Promise<void> {
     await this.#queue.run('engine', async () => {
@@ -285,8 +285,8 @@ export class DockerService implements WorkloadListener {
   }
 
   /**
-   * Frees externally allocated addresses whose interface no longer exists. Interfaces disappear on
-   * reboot, and engines don't always notify the plugin.
+   * Frees addresses that another IPAM driver allocated, if their interface no longer exists.
+   * Interfaces disappear on reboot, and engines don't always notify the plugin.
    */
   async #dropOrphanedLeases(): Promise<void> {
     for (const { cidr, endpoint, isForeign } of this.#leases.list()) {
@@ -401,8 +401,8 @@ export class DockerService implements WorkloadListener {
 }
 
 /**
- * Returns the stored leases that the allocator still has on record. If the allocator lost its
- * state, the other addresses may have been allocated again.
+ * Returns the stored leases whose addresses are still allocated. The remaining leases are
+ * discarded, because their addresses may have been given to other workloads.
  */
 const heldLeases = (stored: readonly StoredLease[], ipam: AddressService | null) =>
   stored

@@ -15,7 +15,8 @@ import type { EndpointLinks } from './network-driver.js';
 /** The number of characters of an endpoint ID that are used in an interface name. */
 const ID_CHARS = 8;
 /**
- * Bridge port name prefixes. Weave Net 2 used a different prefix and one more character of the ID.
+ * The name prefixes of the bridge ports for Docker endpoints. Weave Net 2 used a different prefix,
+ * followed by nine characters of the endpoint ID instead of eight.
  */
 const [PORT_PREFIX, LEGACY_PORT_PREFIX] = ENDPOINT_PORT_PREFIXES;
 const LEGACY_ID_CHARS = 9;

@@ -14,7 +14,10 @@ import {
 import type { DockerConfig } from './options.js';
 
 const DEFAULT_NETWORK = 'weave';
-/** Docker derives a driver's name from the name of its socket file. */
+/**
+ * The name of the local-scope network driver. Docker derives it from the name of the plugin's
+ * socket file.
+ */
 export const LOCAL_DRIVER = 'weavemesh';
 const GLOBAL_DRIVER = 'weave';
 /** How long an engine may take to finish deleting a network after it has notified the plugin. */
@@ -78,7 +81,10 @@ export class EngineNetworks implements NetworkSettingsStore {
     if (this.#networks.delete(id)) this.#deps.onChange();
   }
 
-  /** Returns true once after a network deletion, when the engine has had time to complete it. */
+  /**
+   * Reports whether a network was deleted long enough ago for the engine to have finished removing
+   * it. Returns true only once for each deletion.
+   */
   takeDeletion(): boolean {
     const { clock } = this.#deps.env;
     if (this.#removedAtMs === null || clock.nowMs() - this.#removedAtMs < REMOVAL_MS) return false;

@@ -21,8 +21,8 @@ export interface DockerFeatureConfig {
 }
 
 /**
- * The Docker feature. `start` is a separate step, because an engine calls the plugin as soon as its
- * socket exists.
+ * The Docker feature. It does not create the plugin socket until `start` is called, because an
+ * engine calls the plugin as soon as the socket exists.
  */
 export interface DockerFeature
   extends Feature,
@@ -33,9 +33,9 @@ export interface ManagedPluginSocket extends Feature {
 }
 
 /**
- * Opens the plugin's socket ahead of everything else, because an engine that runs the router as a
- * managed plugin waits only a few seconds for it. Returns null if the router is not a managed
- * plugin.
+ * Opens the plugin's socket at the very beginning of startup. When the router runs as a Docker
+ * managed plugin, the engine waits only a few seconds for that socket. Returns null if the router
+ * is not a managed plugin.
  */
 export async function openManagedPluginSocket(
   config: DockerFeatureConfig,

@@ -17,8 +17,8 @@ import { type AddressPool, createAddressPool, parsePoolId, poolId } from './addr
 import type { DockerLease, DockerLeases } from './leases.js';
 
 /**
- * The subset of the allocator that the IPAM driver uses. Each address is recorded with the address
- * itself as its owner ID.
+ * The allocator methods that the Docker IPAM driver uses. Docker's requests don't identify the
+ * container, so the owner ID of each allocation is the IP address itself.
  */
 export interface DockerAddressAllocator {
   readonly defaultSubnet: Cidr;
@@ -60,7 +60,7 @@ export interface AddressRequest {
 const GATEWAY = 'com.docker.network.gateway';
 /**
  * Timeout for an address request. It is shorter than the engine's 30 s timeout, so that the user
- * sees our more specific error.
+ * sees the plugin's more specific error message.
  */
 const REQUEST_TIMEOUT_MS = 20_000;
 /**
@@ -70,7 +70,7 @@ const REQUEST_TIMEOUT_MS = 20_000;
 const SEARCH_TIMEOUT_MS = 2_000;
 /**
  * Maximum number of stopped containers to inspect for each address request. The most recently
- * stopped are chosen.
+ * stopped containers are inspected.
  */
 const MAX_INSPECTED = 64;
 
@@ -155,8 +155,8 @@ export class IpamDriver {
     const reserved = this.#deps.leases
       .list()
       .filter((lease) => lease.isReleased && lease.container?.id === container);
-    // Drop the leases concurrently. Otherwise the engine could reuse the second address while the
-    // first change is being saved.
+    // Drop all of the leases concurrently. Otherwise, the engine could reuse one of the addresses
+    // while the removal of another lease is being saved.
     await Promise.all(reserved.map(({ cidr }) => this.drop(cidr.address)));
   }
 
@@ -200,8 +200,8 @@ export class IpamDriver {
     if (isGateway && owner === EXPOSE_IDENT) return;
     const lease = leases.at(address);
     if (owner !== null && lease?.isReleased !== true) {
-      // The allocation may be stale, because a release is lost if it is sent while no router is
-      // running.
+      // The existing allocation may be stale, because the engine does not repeat a release request
+      // that it sent while no router was running.
       const mayBeStale = owner === address && !leases.isNew(address);
       if (!mayBeStale || (await isPresent(address))) {
         throw inUse(cidr, lease?.container?.name ?? owner);
@@ -214,8 +214,8 @@ export class IpamDriver {
   }
 
   /**
-   * Claims a specific address. If `optimistic` is set, the claim does not wait for an unreachable
-   * range owner.
+   * Claims a specific address. If `optimistic` is set, the claim succeeds without confirmation when
+   * the peer that owns the address range is unreachable.
    */
   async #claim(cidr: Cidr, optimistic: boolean, signal: AbortSignal): Promise<void> {
     const request = { ...ANONYMOUS_OWNER, cidr, optimistic };
@@ -245,7 +245,8 @@ export class IpamDriver {
     // If the engine does not respond, assume that it is starting up and restoring all of its
     // containers.
     const starting = (await findStarting(ids)) ?? new Set(ids);
-    // Read the leases again, because a concurrent request may have taken one.
+    // Read the leases again, because a concurrent request may have reused one of the reserved
+    // addresses.
     const left = leases.released(range);
     return left.find(({ container }) => starting.has(container?.id ?? '')) ?? null;
   }

@@ -54,8 +54,8 @@ export class JoinedContainers {
           const attachments = await host.attachments();
           for (const [id, { Name, EndpointID }] of Object.entries(found?.Containers ?? {})) {
             const lease = pending.find(({ endpoint }) => endpoint?.id === EndpointID);
-            // While a container is being connected, the engine lists a placeholder instead of its
-            // ID.
+            // While a container is still being connected to the network, the engine lists a
+            // placeholder instead of the container ID.
             if (lease === undefined || !isContainerId(id)) continue;
             await this.#setUp(lease, { id, name: Name, engine: socket }, attachments);
           }

@@ -42,15 +42,15 @@ export interface DockerLease {
   readonly cidr: Cidr;
   readonly isReleased: boolean;
   /**
-   * The endpoint that uses the address. Null if there is none yet, or if the address belongs to the
-   * network itself.
+   * The Docker endpoint that uses the address. Null if the endpoint has not been created yet, or if
+   * the address belongs to the network itself, such as its gateway.
    */
   readonly endpoint: DockerEndpoint | null;
   /** The container that uses or last used the address, or null if unknown. */
   readonly container: LeasedContainer | null;
   /**
-   * Whether another IPAM driver chose the address. The engine sends this plugin no release for such
-   * an address.
+   * Whether another IPAM driver chose the address. The engine sends this plugin no ReleaseAddress
+   * request for such an address.
    */
   readonly isForeign: boolean;
   /**

@@ -40,7 +40,10 @@ export interface EndpointLinks {
    * @throws {RequestError} `interface-foreign`
    */
   create(endpoint: string, mac: string | null, mtu: number | null): Promise<string>;
-  /** Returns the name that the container's end has until the engine renames it. */
+  /**
+   * Returns the temporary name of the container-side veth interface. The engine renames the
+   * interface when it moves it into the container.
+   */
   farEnd(endpoint: string): string;
   /** Removes an endpoint's veth pair, if it exists. */
   remove(endpoint: string): Promise<void>;
@@ -72,14 +75,19 @@ export interface EndpointRequest {
 
 export interface InterfaceRequest {
   readonly Address: string;
-  /** Set only if the network has IPv6 enabled and uses another IPAM driver. */
+  /**
+   * The container's IPv6 address. It is set only if the network has IPv6 enabled and uses another
+   * IPAM driver.
+   */
   readonly AddressIPv6: string;
   readonly MacAddress: string;
 }
 
 const USER_OPTIONS = 'com.docker.network.generic';
 export const MULTICAST_OPTION = 'works.weave.multicast';
-/** The same MTU option that Docker's built-in drivers accept. */
+/**
+ * The name of the network option that sets the MTU. Docker's built-in drivers use the same name.
+ */
 const MTU_OPTION = 'com.docker.network.driver.mtu';
 /** The prefix of the interface name in the container. The engine appends a number. */
 const INTERFACE_PREFIX = 'ethwe';
@@ -146,8 +154,8 @@ export class NetworkDriver {
         this.#fixEtcHosts(options[HOSTS_OPTION]);
       }
       const derivedIpv6 = cidr && (mtu === null || mtu >= IPV6_MIN_MTU) ? twins.toIpv6(cidr) : null;
-      // Return only the fields that the request left empty. The engine rejects a response that
-      // repeats its own values.
+      // Return only the interface fields that the request left empty. The engine rejects a response
+      // that includes a field that the engine has already set.
       return {
         ...(given === null ? { MacAddress: mac } : {}),
         ...(derivedIpv6 === null || wanted.AddressIPv6 !== ''
@@ -201,21 +209,21 @@ export class NetworkDriver {
    * only logged, so that the container still starts.
    */
   #fixEtcHosts(option: unknown): void {
-    const own = parseHostsOption(option);
-    if (own === null) return;
+    const hostsEntry = parseHostsOption(option);
+    if (hostsEntry === null) return;
     const { leases, editFile, twins } = this.#deps;
     const { log } = this.#deps.env;
     const leased = twins.withDerived(leases.list().map(({ cidr }) => cidr));
     const overlayAddresses = new Set<string>(leased.map(({ address }) => address));
     try {
-      editFile(own.path, (text) =>
-        removeNonOverlayEntries(text, own.name, (address) => overlayAddresses.has(address)),
+      editFile(hostsEntry.path, (text) =>
+        removeNonOverlayEntries(text, hostsEntry.name, (address) => overlayAddresses.has(address)),
       );
     } catch (error) {
       log.warn(
         "failed to update a container's /etc/hosts; its hostname will resolve to its Docker bridge address first",
         {
-          name: own.name,
+          name: hostsEntry.name,
           error: errorText(error),
         },
       );

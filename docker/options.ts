@@ -105,8 +105,8 @@ export function buildDockerConfig(values: DockerValues) {
         }
       : null,
     /**
-     * The settings for running as a Docker managed plugin, which has no access to the engine API.
-     * Null otherwise.
+     * The settings for running as a Docker managed plugin, or null if the router is not a managed
+     * plugin. A managed plugin has no access to the engine API.
      */
     managed: values['plugin-v2'] ? { hasMulticast: values['plugin-v2-multicast'] } : null,
   });

@@ -14,8 +14,8 @@ import type { NetworkDriver } from './network-driver.js';
 
 export interface PluginServerOptions {
   /**
-   * The driver's scope: `local` if the routers coordinate networks across hosts, `global` if
-   * Docker's cluster does.
+   * The network driver's scope. `local` means that the Weave Net routers coordinate networks across
+   * hosts. `global` means that Docker's cluster coordinates them.
    */
   readonly scope: 'local' | 'global';
 }

@@ -49,7 +49,7 @@ export interface ContainerCreatePlan {
   readonly later: readonly string[];
 }
 
-/** HOST_NAME_MAX of Linux. */
+/** The maximum length of a hostname on Linux (HOST_NAME_MAX). */
 const MAX_HOST_NAME = 64;
 const VARIABLE = 'WEAVE_CIDR=';
 const DEFAULT_NETWORK = 'weave';
@@ -145,15 +145,15 @@ export function containerFqdn(body: JsonObject, id: string): string | null {
   const host = text(body['Hostname']) || id.slice(0, 12);
   const name = [host, text(body['Domainname'])].filter((part) => part !== '').join('.');
   const given = texts(object(body['HostConfig'])['ExtraHosts']);
-  const isGiven = [name, host].some((own) =>
-    given.some((line) => /^[^:=]*/.exec(line)?.[0] === own),
+  const isGiven = [name, host].some((candidate) =>
+    given.some((line) => /^[^:=]*/.exec(line)?.[0] === candidate),
   );
   return isGiven ? null : name;
 }
 
 /**
- * Adds the router's DNS server to a container's HostConfig. The search domain is set only if the
- * container has no name, because the resolver otherwise derives it from the hostname.
+ * Adds the router's DNS server to a container's HostConfig. A search domain is set only for unnamed
+ * containers. For a named container, the resolver derives the search domain from the hostname.
  */
 function withDns(hostConfig: JsonObject, hasName: boolean, { dns }: ProxyRules): JsonObject {
   if (dns === null) return hostConfig;

@@ -76,9 +76,9 @@ export class ProxyService {
   }
 
   /**
-   * Copies the owner and mode of the engine's socket to the proxy's socket, since both grant the
-   * same access. Call this again when the engine starts, because at boot it starts after the
-   * router.
+   * Copies the owner and mode of the engine's socket to the proxy's socket, because both sockets
+   * grant the same access. Call this again whenever the engine starts, because its socket may not
+   * exist yet when the router starts at boot.
    */
   copyEngineSocketPermissions(): void {
     if (!existsSync(this.#engineSocket)) return;
@@ -87,7 +87,8 @@ export class ProxyService {
     try {
       chownSync(path, uid, gid);
       chmodSync(path, mode & 0o777);
-      // Making the directory traversable is safe, because its other sockets have restrictive modes.
+      // Let other users traverse the socket directory. This is safe, because the other sockets in
+      // it have restrictive permissions.
       if (path === DEFAULT_PROXY_SOCKET) chmodSync(dirname(path), 0o711);
     } catch (error) {
       const fields = { socket: path, error: errorText(error) };
@@ -100,7 +101,8 @@ export class ProxyService {
 
   #rules(): ProxyRules {
     const { names, naming, defaultSubnet } = this.#deps;
-    // If our DNS server is not listening, leave containers with Docker's default DNS settings.
+    // If the router's DNS server is not listening, keep Docker's default DNS settings for the
+    // container.
     const address = names?.servedAddress() ?? null;
     const dns =
       names === null || naming === null || address === null
@@ -130,8 +132,8 @@ export class ProxyService {
   async #endpointOptions(body: JsonObject, id: string): Promise<Record<string, string>> {
     const name = containerFqdn(body, id);
     if (name === null) return {};
-    const folder = await this.#deps.engines.dataDirectory(this.#engineSocket);
-    const path = join(folder, 'containers', id, 'hosts');
+    const dataDirectory = await this.#deps.engines.dataDirectory(this.#engineSocket);
+    const path = join(dataDirectory, 'containers', id, 'hosts');
     return { [HOSTS_OPTION]: formatHostsOption({ name, path }) };
   }
 }

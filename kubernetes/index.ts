@@ -13,8 +13,9 @@ import type { Environment } from './options.js';
 export type { KubernetesNode };
 
 /**
- * Waits until a router may start on this node, and fetches its password and peers from the cluster.
- * The node outlives restarts of the router. Returns null if this host is not a Kubernetes node.
+ * Waits until a router may start on this Kubernetes node, and fetches the network password and the
+ * peer list from the cluster. The returned object stays valid across router restarts. Returns null
+ * if this host is not a Kubernetes node.
  */
 export async function prepareKubernetes(
   config: NodeConfig,
@@ -28,7 +29,7 @@ export async function prepareKubernetes(
 export interface ClusterWatch extends Feature {
   /** The address of the API server. */
   readonly server: string;
-  /** Whether every kind of object has been listed once. */
+  /** Reports whether every watched resource kind has been listed at least once. */
   readonly isSynced: () => boolean;
 }
 
@@ -39,7 +40,7 @@ export interface ClusterWatchDeps {
 }
 
 /**
- * Starts one watch of the API server, which serves both the node and the consumers of `otherKinds`.
+ * Starts watching the API server for the resource kinds that the node needs, and for `otherKinds`.
  * Returns null if there is nothing to watch.
  */
 export async function watchCluster(
@@ -51,9 +52,9 @@ export async function watchCluster(
   const { ResourceWatcher } = await import('./client/resource-watcher.js');
   const { KubernetesClient } = await import('./client/client.js');
   const client = kubernetes?.client ?? new KubernetesClient(processEnv);
-  const follower = new ResourceWatcher(client, kinds, env);
-  follower.start();
-  return { server: client.server, isSynced: () => follower.synced, stop: () => follower.stop() };
+  const watcher = new ResourceWatcher(client, kinds, env);
+  watcher.start();
+  return { server: client.server, isSynced: () => watcher.synced, stop: () => watcher.stop() };
 }
 
 /** Queries the container runtime for its pods, and returns `namespace/name` keyed by sandbox ID. */

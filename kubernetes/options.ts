@@ -29,15 +29,18 @@ export interface KubernetesConfig {
   readonly exposeCidr: string | null;
   readonly hairpin: boolean;
   /**
-   * The Secret that holds the mesh password, or null if the password can only come from the
-   * environment.
+   * The Kubernetes Secret that holds the network password, or null if the password can only come
+   * from the environment.
    */
   readonly passwordSecret: PasswordSecret | null;
   /**
    * Whether the router connects to the cluster's nodes. If false, its peers come from KUBE_PEERS.
    */
   readonly connectsToNodes: boolean;
-  /** Whether Weave Net is a second network, which only pods that request it are attached to. */
+  /**
+   * Whether Weave Net runs as a secondary pod network. If so, only pods that request it are
+   * attached.
+   */
   readonly isSecond: boolean;
 }
 
@@ -76,9 +79,9 @@ const IMPLIED_OPTIONS = {
 } as const;
 
 /**
- * Overrides for a second network. DNS is enabled so that hosts outside the cluster can resolve pod
- * names. It listens on loopback because no local client needs it, which avoids installing redirect
- * rules.
+ * Option overrides that apply when Weave Net is a secondary pod network. DNS is enabled so that
+ * hosts outside the cluster can resolve pod names. No local client uses the DNS server, so it
+ * listens on loopback, which needs no redirect rules.
  */
 const SECOND_NETWORK_OPTIONS = {
   'no-dns': 'false',
@@ -152,8 +155,8 @@ export function buildKubernetesConfig(
   const [namespace = '', name = '', key = ''] = secret.split('/');
   const networkText = (cidr: Cidr): string => formatCidr(networkOf(cidr));
   const subnet = ipam && networkText(ipam.defaultSubnet);
-  // Require an address in the pod subnet. Any other subnet could route traffic for neighbouring
-  // machines to the bridge.
+  // Require the bridge address to be in the pod subnet. With any other subnet, traffic for hosts on
+  // the underlay could be routed to the bridge.
   const expected = 'an address in IPALLOC_RANGE with its prefix length, such as 10.32.0.1/12';
   const cidr = check('WEAVE_EXPOSE_IP', expected, (text) => {
     if (text === '' || !canParse(parseHostCidr)(text)) return text === '';

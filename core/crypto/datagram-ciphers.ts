@@ -37,8 +37,8 @@ export interface Secretbox {
 }
 
 /**
- * Encrypts with a single AEAD key, for one direction and epoch. The sealer maintains its own nonce
- * counter.
+ * Encrypts datagrams with a single AEAD key. Each traffic direction and key epoch has its own
+ * sealer, which maintains its own nonce counter.
  */
 export interface AeadSealer {
   /**

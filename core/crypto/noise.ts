@@ -48,8 +48,8 @@ export const KK_PATTERN: NoisePattern = {
 /** Labels for key derivation. Keys with different labels are independent. */
 export const KeyPurpose = {
   /**
-   * Labels for the handshake PSKs, derived from the network's pre-shared key and from a join token
-   * respectively.
+   * Labels for deriving handshake PSKs. `door` is used with the network's pre-shared key, and
+   * `join` is used with a join token.
    */
   door: 'weave-net 3 door',
   join: 'weave-net 3 join',
@@ -96,9 +96,9 @@ interface State {
   hash: Uint8Array;
   /** The current encryption key, or null if no key has been derived yet. */
   key: Uint8Array | null;
-  /** Number of messages processed with `key`, used as the nonce. */
+  /** The number of messages encrypted or decrypted with the current key. It is the next nonce. */
   sealed: number;
-  /** Index of the next message in the pattern. */
+  /** The index of the next handshake message in the Noise pattern. */
   turn: number;
   psks: number;
   own?: AgreementKey;
@@ -201,8 +201,8 @@ export class NoiseHandshake {
   /** Derives the transport ciphers for outgoing and incoming messages. */
   split(): { readonly sealer: MessageCipher; readonly opener: MessageCipher } {
     const [first, second] = this.#expand(EMPTY, 2) as [Uint8Array, Uint8Array];
-    const [ours, theirs] = this.#options.initiator ? [first, second] : [second, first];
-    return { sealer: new MessageCipher(ours), opener: new MessageCipher(theirs) };
+    const [outgoing, theirs] = this.#options.initiator ? [first, second] : [second, first];
+    return { sealer: new MessageCipher(outgoing), opener: new MessageCipher(theirs) };
   }
 
   /** Derives a 32-byte secret key that both sides share. */
@@ -256,27 +256,28 @@ export class NoiseHandshake {
   }
 
   /**
-   * Performs Diffie-Hellman for a token such as `es`, whose letters select the initiator's and the
-   * responder's key.
+   * Performs the Diffie-Hellman operation for a Noise token such as `es`. The first letter selects
+   * the initiator's key and the second selects the responder's key (`e` is ephemeral, `s` is
+   * static).
    */
   #agree([initiators, responders]: string): Uint8Array {
     const { localStatic: ownStatic, initiator } = this.#options;
     const { own, theirs, theirStatic } = this.#state;
-    const [ourKind, theirKind] = initiator ? [initiators, responders] : [responders, initiators];
-    const ourKey = (ourKind === 'e' ? own : ownStatic) as AgreementKey;
-    return ourKey.agreeWith((theirKind === 'e' ? theirs : theirStatic) as Uint8Array);
+    const [localKind, remoteKind] = initiator ? [initiators, responders] : [responders, initiators];
+    const localKey = (localKind === 'e' ? own : ownStatic) as AgreementKey;
+    return localKey.agreeWith((remoteKind === 'e' ? theirs : theirStatic) as Uint8Array);
   }
 
   /**
    * Writes or reads one message field, encrypted if a key is available. Returns the plaintext,
    * which is a copy when reading.
    */
-  #processField(ours: Uint8Array | undefined, bytes: number): Uint8Array {
+  #processField(outgoing: Uint8Array | undefined, bytes: number): Uint8Array {
     const { key, hash } = this.#state;
-    if (key === null) return this.#processRawField(ours, bytes);
+    if (key === null) return this.#processRawField(outgoing, bytes);
     const number = this.#state.sealed++;
     if (this.#written !== null) {
-      const plain = ours as Uint8Array;
+      const plain = outgoing as Uint8Array;
       this.#processRawField(seal(key, number, plain, hash), 0);
       return plain;
     }
@@ -286,8 +287,8 @@ export class NoiseHandshake {
     return plain;
   }
 
-  #processRawField(ours: Uint8Array | undefined, bytes: number): Uint8Array {
-    const part = this.#written === null ? this.#take(bytes) : (ours as Uint8Array);
+  #processRawField(outgoing: Uint8Array | undefined, bytes: number): Uint8Array {
+    const part = this.#written === null ? this.#take(bytes) : (outgoing as Uint8Array);
     this.#written?.push(part);
     this.#mixHash(part);
     return part;

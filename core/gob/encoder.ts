@@ -28,8 +28,8 @@ interface Prologue {
 }
 
 /**
- * Prologues cached by schema. Most messages start a new stream, so the same definitions are needed
- * repeatedly.
+ * A cache of the encoded type definitions for each schema. Most messages start a new gob stream, so
+ * the same definitions are needed repeatedly.
  */
 const prologues = new WeakMap<SchemaNode, Prologue>();
 
@@ -69,8 +69,8 @@ export class GobEncoder {
   }
 
   /**
-   * Writes the prologue for a schema. It must be called before the first value, because all of
-   * `#out` is cached.
+   * Writes the type definitions for a schema. Call this before writing any value, because it caches
+   * the entire output so far.
    */
   #begin(node: SchemaNode): void {
     this.#hasBegun = true;

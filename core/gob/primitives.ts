@@ -21,13 +21,13 @@ export const FIRST_DEFINABLE_ID = 64;
 export const FIRST_USER_ID = 65;
 
 /**
- * Minimum plausible average size of an element in a long list. A peer name takes six or seven
- * bytes.
+ * The smallest average element size, in bytes, that is accepted in a long list. For comparison, an
+ * encoded peer name takes six or seven bytes.
  */
 const BYTES_PER_ELEMENT = 6;
 /**
- * Number of elements that a message may contain regardless of its size, to allow for very short
- * elements.
+ * The number of elements that a message may contain in addition to the limit derived from its size.
+ * This allowance permits short lists of very small elements.
  */
 const FREE_ELEMENTS = 2 ** 14;
 

@@ -60,7 +60,10 @@ declare const valueType: unique symbol;
 /** A schema whose values have the type T. */
 export interface Schema<out T> {
   readonly node: SchemaNode;
-  /** Carries the value type for the compiler. It is never set at runtime. */
+  /**
+   * A phantom field that carries the value type for the TypeScript compiler. It is never set at
+   * runtime.
+   */
   readonly [valueType]?: T;
 }
 

@@ -75,7 +75,8 @@ export function* splitGobList(stream: Uint8Array, partBytes: number): Generator<
         types.skip(fieldType, reader);
         continue;
       }
-      // The head includes the field delta of the list.
+      // Each part repeats these bytes: the struct's preceding fields and the field delta of the
+      // list.
       const head = content.subarray(headStart, reader.offset);
       for (let left = reader.count(content.length); left > 0; ) {
         const start = reader.offset;

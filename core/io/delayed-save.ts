@@ -8,8 +8,8 @@ import { errorText } from '../errors.js';
 import type { Health } from '../health.js';
 
 /**
- * The save delay grows with the duration of the previous write, so that writing takes at most a
- * tenth of the time.
+ * Minimum delay between a change and the write that saves it. The actual delay grows with the
+ * duration of the previous write, so that at most 10% of the time is spent writing.
  */
 const MIN_SAVE_DELAY_MS = 5;
 const SAVE_DELAY_FACTOR = 9;
@@ -74,7 +74,7 @@ export class DelayedSave {
   markChanged(): void {
     if (this.#isEnded) return;
     this.#isChanged = true;
-    // If a write is in progress, it schedules the next one when it finishes.
+    // If a write is already in progress, the next write is scheduled when it finishes.
     if (this.#writing === null) this.#schedule();
   }
 

@@ -71,7 +71,7 @@ export class DurableFile<T> {
       return this.#parse(text);
     } catch (error) {
       if (error instanceof WeaveError && error.code === 'state-newer') throw error;
-      this.#setAside(errorText(error));
+      this.#quarantine(errorText(error));
       return null;
     }
   }
@@ -98,7 +98,7 @@ export class DurableFile<T> {
   }
 
   /**
-   * Like `replaceSync`, without blocking. Calls must not overlap.
+   * Atomically replaces the file's content without blocking the event loop. Calls must not overlap.
    * @throws {WeaveError} `state-unwritable`
    */
   async replace(content: T): Promise<void> {
@@ -135,7 +135,7 @@ export class DurableFile<T> {
     return this.#options.content.parse(file.state);
   }
 
-  #setAside(why: string): void {
+  #quarantine(why: string): void {
     this.#log.error('stored state is damaged; starting without it', {
       code: 'state-damaged',
       file: this.path,

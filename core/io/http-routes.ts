@@ -112,13 +112,13 @@ export function createRequestListener(application: HttpApplication): RequestList
   return async (message, response) => {
     const { method = '', url = '', headers } = message;
     const [path = '', ...query] = url.replace(ORIGIN, '').split('?');
-    let place = path;
+    let routePath = path;
     try {
       if (admit?.(message, response) === false) return;
       const found = find(path, method === 'HEAD' ? 'GET' : method);
       if (found === null) return onUnknown(path, isKnown(path), response);
       const { route, params } = found;
-      place = route.path;
+      routePath = route.path;
       const text = route.method === 'GET' ? null : await readBody(message, application);
       const body =
         text === null ? null : application.parseBody(text, headers['content-type'] ?? '');
@@ -128,7 +128,7 @@ export function createRequestListener(application: HttpApplication): RequestList
       if (message.destroyed && !message.complete) return;
       const isBadUrl = error instanceof URIError;
       const text = 'the URL path has invalid percent-encoding';
-      onError(isBadUrl ? new RequestError('url-invalid', text) : error, place, response);
+      onError(isBadUrl ? new RequestError('url-invalid', text) : error, routePath, response);
     }
   };
 }

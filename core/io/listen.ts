@@ -30,7 +30,10 @@ export const REQUEST_TIMEOUT_MS = 10_000;
 const KEEP_ALIVE_TIMEOUT_MS = 5_000;
 
 export interface HttpListener {
-  /** The listen address in option syntax, with the actual port if port 0 was requested. */
+  /**
+   * The listen address, in the syntax of options such as `--http-addr`. If port 0 was requested,
+   * the address contains the port that was assigned.
+   */
   readonly address: string;
   /** Returns false while a Unix socket's file is missing and has not been recreated yet. */
   isOpen(): boolean;
@@ -66,8 +69,8 @@ export async function listen(
   };
   server.on('clientError', ({ code = 'unknown' }: Error & { code?: string }, socket) => {
     if (code !== 'ERR_HTTP_REQUEST_TIMEOUT') return refuse(socket, code, '400 Bad Request');
-    // After the process stalls, Node checks timeouts before reading data that arrived in time. Let
-    // it read that data first.
+    // After the process has stalled, Node checks request timeouts before it reads pending data.
+    // Defer the timeout by one event loop iteration, in case the request did arrive in time.
     const before = lastReceived(socket);
     setImmediate(() => {
       if (lastReceived(socket) === before) refuse(socket, code, '408 Request Timeout');
@@ -87,9 +90,10 @@ export async function listen(
 }
 
 /**
- * Limits the number of connections by closing the least recently used idle one. This stops silent
- * or slow clients from locking out others, such as health probes. Returns a function that gives a
- * connection's latest request, if it was received completely.
+ * Limits the number of connections to a server. At the limit, the least recently used idle
+ * connection is closed, so that silent or slow clients cannot lock out health probes. Returns a
+ * function that looks up a connection's latest request, or returns null if that request is
+ * incomplete.
  */
 function limitConnections(server: Server): (socket: Duplex) => IncomingMessage | null {
   type Exchange = { readonly request: IncomingMessage; readonly response: ServerResponse };
@@ -122,8 +126,9 @@ function limitConnections(server: Server): (socket: Duplex) => IncomingMessage |
 }
 
 /**
- * Binds a server and returns its address in option syntax, with the actual port if port 0 was
- * requested. A Unix socket is accessible only to its owner.
+ * Binds a server, and returns its address in the syntax of options such as `--http-addr`. If port 0
+ * was requested, the result contains the assigned port. A Unix socket is accessible only to its
+ * owner.
  * @throws {WeaveError} `listen-failed`, with the address and the cause.
  */
 export async function bindServer(server: NetServer, address: ListenAddress): Promise<string> {

@@ -37,9 +37,9 @@ const MAX_LINKS = 40;
 
 /** Returns the paths of all resolv.conf files written by `setResolver`. */
 export function listManagedResolvConfs(root: string): string[] {
-  const folder = `${root}${SETTINGS}`;
-  const names = existsSync(folder) ? readdirSync(folder) : [];
-  return names.map((name) => join(folder, name, 'resolv.conf')).filter(isManagedFile);
+  const directory = `${root}${SETTINGS}`;
+  const names = existsSync(directory) ? readdirSync(directory) : [];
+  return names.map((name) => join(directory, name, 'resolv.conf')).filter(isManagedFile);
 }
 
 /**
@@ -49,8 +49,8 @@ export function listManagedResolvConfs(root: string): string[] {
 export const writableRoot = (): string => (existsSync('/proc/1/root/etc') ? '/proc/1/root' : '');
 
 /**
- * Returns `writableRoot()` if the inode identifies the initial network namespace, which owns the
- * host's files. Returns null otherwise.
+ * Returns the path prefix for writing the host's files if `netnsInode` is the inode of PID 1's
+ * network namespace. Returns null for any other namespace.
  */
 export function hostRootForNetns(netnsInode: number): string | null {
   try {
@@ -92,7 +92,8 @@ export function setResolver(
     else {
       // Make the file readable by all users, regardless of this process's umask.
       const made = mkdirSync(dirname(file), { recursive: true });
-      if (made !== undefined) for (const folder of [made, dirname(file)]) chmodSync(folder, 0o755);
+      if (made !== undefined)
+        for (const directory of [made, dirname(file)]) chmodSync(directory, 0o755);
       const { address, search } = resolver;
       const text = `nameserver ${address}\nsearch ${search.replace(/\.$/, '')}\n${MARKER}\n`;
       writeFileSync(file, text);
@@ -111,7 +112,7 @@ function netnsName(target: string, root: string): string | null {
   const isPath = NETNS_DIRECTORIES.includes(dirname(target));
   const name = isPath ? basename(target) : target;
   if (name === '' || name === '.' || name === '..' || name.includes('/')) return null;
-  return NETNS_DIRECTORIES.some((folder) => existsSync(join(`${root}${folder}`, name)))
+  return NETNS_DIRECTORIES.some((directory) => existsSync(join(`${root}${directory}`, name)))
     ? name
     : null;
 }
@@ -124,6 +125,6 @@ export function removeResolver(file: string): void {
     rmdirSync(dirname(file));
     rmdirSync(dirname(dirname(file)));
   } catch {
-    // The directory contains other files.
+    // Leave a directory in place if it contains other files.
   }
 }

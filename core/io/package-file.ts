@@ -9,9 +9,10 @@ import { fileURLToPath } from 'node:url';
  * @param name The file's path relative to package.json.
  */
 export function packageFile(moduleUrl: string, name: string): string {
-  for (let folder = new URL('./', moduleUrl); ; folder = new URL('../', folder)) {
-    if (existsSync(new URL('package.json', folder))) return fileURLToPath(new URL(name, folder));
-    if (folder.pathname === '/')
+  for (let directory = new URL('./', moduleUrl); ; directory = new URL('../', directory)) {
+    if (existsSync(new URL('package.json', directory)))
+      return fileURLToPath(new URL(name, directory));
+    if (directory.pathname === '/')
       throw new Error(`no package.json found in any parent directory of ${moduleUrl}`);
   }
 }

@@ -49,9 +49,9 @@ export async function replaceFile(
   content: string | Uint8Array,
   mode = 0o600,
 ): Promise<void> {
-  const folder = dirname(path);
+  const directory = dirname(path);
   const temporary = temporaryFor(path);
-  await mkdir(folder, { recursive: true, mode: 0o700 });
+  await mkdir(directory, { recursive: true, mode: 0o700 });
   const file = await open(temporary, 'w', mode);
   try {
     // A leftover temporary file may have more permissive access rights.
@@ -62,30 +62,30 @@ export async function replaceFile(
     await file.close();
   }
   await rename(temporary, path);
-  await syncDirectory(folder);
+  await syncDirectory(directory);
 }
 
 /** Syncs a directory so that newly created and renamed entries survive a power failure. */
 export async function syncDirectory(path: string): Promise<void> {
-  const folder = await open(path, 'r');
+  const directory = await open(path, 'r');
   try {
-    await folder.sync().catch(allowUnsynced);
+    await directory.sync().catch(allowUnsynced);
   } finally {
-    await folder.close();
+    await directory.close();
   }
 }
 
 /** Synchronous version of `replaceFile`. The file is readable only by its owner. */
 export function replaceFileSync(path: string, content: string | Uint8Array): void {
-  const folder = dirname(path);
+  const directory = dirname(path);
   const temporary = temporaryFor(path);
-  mkdirSync(folder, { recursive: true, mode: 0o700 });
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
   synced(temporary, 'w', (file) => {
     fchmodSync(file, 0o600);
     writeFileSync(file, content);
   });
   renameSync(temporary, path);
-  synced(folder, 'r', () => {});
+  synced(directory, 'r', () => {});
 }
 
 function synced(path: string, flags: string, work: (file: number) => void): void {

@@ -21,8 +21,9 @@ export interface RouteOptions {
   /** The listeners that serve the route. The default is the control API only. */
   readonly listeners?: readonly ListenerKind[];
   /**
-   * Marks a route whose requests can wait for a long time, for example for a free address. The
-   * server limits how many of them are in progress, so that other requests still get through.
+   * Whether requests to this route can block for a long time, for example while waiting for a free
+   * IP address. The server limits the number of concurrent blocking requests, so that other
+   * requests are still served.
    */
   readonly mayBlock?: boolean;
 }
@@ -32,7 +33,9 @@ export interface Route extends HttpRoute, RouteOptions {
   readonly parameters?: readonly string[];
 }
 
-/** The options of a read-only route that the status listener serves too. */
+/**
+ * Route options that expose a read-only route on the status listener as well as on the control API.
+ */
 export const ON_STATUS_LISTENER: RouteOptions = { listeners: ['control', 'status'] };
 
 /** Handles a call of a JSON endpoint. The signal is aborted if the client disconnects first. */

@@ -4,13 +4,14 @@
  */
 import { closeSync, openSync, readFileSync } from 'node:fs';
 
-/** The bit number in a capability set. Source: capabilities(7). */
+/** The bit number of CAP_NET_ADMIN in a Linux capability set. Source: capabilities(7). */
 const CAP_NET_ADMIN = 12n;
 const CONTAINER_ADVICE = "start it with '--cap-add NET_ADMIN --device /dev/net/tun'";
 
 function hasNetAdmin(): boolean {
   const [, set] = /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8')) ?? [];
-  // If the kernel does not report capabilities, the first netlink request decides.
+  // If the kernel does not report capabilities, assume that the process has CAP_NET_ADMIN.
+  // If it does not, the first netlink request fails.
   return set === undefined || ((BigInt(`0x${set}`) >> CAP_NET_ADMIN) & 1n) === 1n;
 }
 

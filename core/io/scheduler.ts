@@ -6,7 +6,7 @@ import { PeriodicTask } from './shared-ticks.js';
 
 export class Scheduler {
   readonly #health: Health;
-  readonly #repetitions = new Set<PeriodicTask>();
+  readonly #tasks = new Set<PeriodicTask>();
 
   constructor(health: Health) {
     this.#health = health;
@@ -26,29 +26,30 @@ export class Scheduler {
     const check = async (): Promise<void> => {
       if (isRunning) return;
       isRunning = true;
-      let fault: string | null = null;
+      let warning: string | null = null;
       try {
         await run();
         failures = 0;
       } catch (error) {
         failures += 1;
-        // A single failure can be a race with a component that is shutting down.
-        if (failures > 1) fault = `periodic check of ${name} failed: ${errorText(error)}`;
+        // Warn only after two consecutive failures, because a single failure may be caused by a
+        // component that is shutting down.
+        if (failures > 1) warning = `periodic check of ${name} failed: ${errorText(error)}`;
       }
       isRunning = false;
-      if (this.#repetitions.has(repetition)) this.#health.set(`check of ${name}`, fault);
+      if (this.#tasks.has(task)) this.#health.set(`check of ${name}`, warning);
     };
-    const repetition = new PeriodicTask(intervalMs, () => void check());
-    this.#repetitions.add(repetition);
+    const task = new PeriodicTask(intervalMs, () => void check());
+    this.#tasks.add(task);
     if (runNow) void check();
     return () => {
-      repetition.stop();
-      this.#repetitions.delete(repetition);
+      task.stop();
+      this.#tasks.delete(task);
     };
   }
 
   stop(): void {
-    for (const repetition of this.#repetitions) repetition.stop();
-    this.#repetitions.clear();
+    for (const task of this.#tasks) task.stop();
+    this.#tasks.clear();
   }
 }

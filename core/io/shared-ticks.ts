@@ -4,7 +4,7 @@
  */
 const TICK_MS = 500;
 
-const repetitions = new Set<PeriodicTask>();
+const tasks = new Set<PeriodicTask>();
 let timer: NodeJS.Timeout | null = null;
 
 /** A periodic task, like `setInterval`, that does not keep the process alive. */
@@ -21,13 +21,13 @@ export class PeriodicTask {
     this.#everyTicks = Math.ceil(intervalMs / TICK_MS);
     this.#ticksLeft = this.#everyTicks;
     this.#work = work;
-    repetitions.add(this);
+    tasks.add(this);
     timer ??= setInterval(tick, TICK_MS).unref();
   }
 
   stop(): void {
-    repetitions.delete(this);
-    if (repetitions.size > 0 || timer === null) return;
+    tasks.delete(this);
+    if (tasks.size > 0 || timer === null) return;
     clearInterval(timer);
     timer = null;
   }
@@ -43,9 +43,9 @@ export class PeriodicTask {
 function tick(): void {
   // Iterate over a copy, because a task may start or stop other tasks. New tasks wait for the next
   // tick.
-  for (const repetition of [...repetitions]) {
+  for (const task of [...tasks]) {
     try {
-      if (repetitions.has(repetition)) repetition.tick();
+      if (tasks.has(task)) task.tick();
     } catch (error) {
       // Rethrow asynchronously, so that the error still crashes the process but the remaining tasks
       // run first.

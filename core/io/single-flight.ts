@@ -2,8 +2,8 @@
 import { setTimeout as delay } from 'node:timers/promises';
 
 /**
- * Maximum pause between runs. A longer run was probably waiting for another thread rather than
- * using this one.
+ * Maximum pause between two runs of the operation. The pause normally equals the duration of the
+ * last run, but a very long run was probably waiting for another thread rather than using CPU time.
  */
 const MAX_PAUSE_MS = 100;
 

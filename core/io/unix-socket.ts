@@ -74,8 +74,8 @@ const statOf = (path: string): Stats | undefined => statSync(path, { throwIfNoEn
  *   the socket's directory is a bind mount whose source was deleted, which only a restart can fix.
  */
 export function keepUnixSocketBound(server: Server, path: string): void {
-  const folder = dirname(path);
-  let [file, directoryStats] = [statOf(path), statOf(folder)];
+  const directory = dirname(path);
+  let [file, directoryStats] = [statOf(path), statOf(directory)];
   let isBinding = false;
   const rebind = async (): Promise<void> => {
     const listener = createServer({ allowHalfOpen: true }, (socket) => {
@@ -84,7 +84,7 @@ export function keepUnixSocketBound(server: Server, path: string): void {
     await bindUnix(listener, path);
     listener.unref();
     server.once('close', () => listener.close());
-    if (directoryStats !== undefined) chmodSync(folder, directoryStats.mode);
+    if (directoryStats !== undefined) chmodSync(directory, directoryStats.mode);
     if (file !== undefined) chownSync(path, file.uid, file.gid);
     if (file !== undefined) chmodSync(path, file.mode);
     file = statOf(path);
@@ -95,15 +95,15 @@ export function keepUnixSocketBound(server: Server, path: string): void {
       clearInterval(timer);
       return;
     }
-    const [fileNow, folderNow] = [statOf(path), statOf(folder)];
-    if (folderNow?.nlink === 0) {
+    const [fileNow, currentDirectoryStats] = [statOf(path), statOf(directory)];
+    if (currentDirectoryStats?.nlink === 0) {
       throw new WeaveError(
         'folder-deleted',
-        `${folder} was deleted; a restart is required to recreate it`,
+        `${directory} was deleted; the router must restart to recreate the directory`,
       );
     }
     if (fileNow !== undefined && fileNow.ino === file?.ino)
-      [file, directoryStats] = [fileNow, folderNow];
+      [file, directoryStats] = [fileNow, currentDirectoryStats];
     else if (!isBinding) {
       isBinding = true;
       // If binding fails, for example on a full disk, the next check retries it.

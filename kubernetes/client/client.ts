@@ -83,11 +83,12 @@ export class KubernetesClient {
     try {
       response = await this.#send(call);
     } catch (error) {
-      // Retry once if the server closed an idle keep-alive connection just as we reused it.
+      // Retry once if the server closed an idle keep-alive connection just as this request reused
+      // it.
       if (!(error instanceof StaleConnection)) throw error;
       response = await this.#send(call);
     }
-    // Enable TCP keepalive, or a watch on a dead server would hang for minutes.
+    // Enable TCP keepalive. Otherwise, a watch request to a dead server would hang for minutes.
     response.socket.setKeepAlive(true, 15_000);
     const status = response.statusCode ?? 0;
     if (status >= 200 && status < 300) return response;
@@ -151,7 +152,7 @@ export class KubernetesClient {
   }
 }
 
-function failureText(status: number, right: string, body: string): string {
+function failureText(status: number, permission: string, body: string): string {
   let message = '';
   try {
     message = statusSchema.parse(JSON.parse(body)).message ?? '';
@@ -161,8 +162,8 @@ function failureText(status: number, right: string, body: string): string {
   }
   const hint =
     status === 403
-      ? `this service account is not allowed to ${right}; check its RBAC role`
-      : `the API server returned status ${status} for "${right}"`;
+      ? `this service account is not allowed to ${permission}; check its RBAC role`
+      : `the API server returned status ${status} for "${permission}"`;
   return message === '' ? hint : `${hint}: ${message}`;
 }
 

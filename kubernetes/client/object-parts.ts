@@ -8,8 +8,8 @@ const API_UID = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 
 /**
  * Returns the UID by which the container runtime knows a pod. For a static pod, this is the value
- * of the mirror annotation. Any user who can create pods can forge that annotation, so it is
- * ignored if it looks like another pod's UID or `NAMESPACE/NAME`.
+ * of the mirror annotation. Any user who can create pods can forge that annotation. To prevent
+ * impersonation, a value that looks like an API server UID or like `NAMESPACE/NAME` is ignored.
  */
 export function podRuntimeUid(uid: string, annotation: unknown): string {
   const isStatic =

@@ -43,7 +43,7 @@ export type ReflectorAction =
   | { readonly kind: 'list'; readonly continueToken: string }
   | { readonly kind: 'watch'; readonly resourceVersion: string };
 
-/** The watch timeout that we request from the API server. */
+/** The timeout that each watch request asks the API server to apply, in seconds. */
 export const WATCH_SECONDS = 300;
 const FIRST_RETRY_MS = 200;
 const MAX_RETRY_MS = 30_000;
@@ -53,21 +53,25 @@ const MAX_RETRY_MS = 30_000;
  */
 const REWATCH_MS = 100;
 /**
- * A watch that lasts this long counts as healthy. This is also the tolerance for a watch that ends
- * before its timeout.
+ * The time for which a watch must stay open to reset the retry backoff. A watch that ends within
+ * this margin of its requested timeout is also considered to have ended normally.
  */
 const HEALTHY_MS = 10_000;
 /** How long to wait before checking again for a resource type that the cluster does not have. */
 const MISSING_KIND_RETRY_MS = 15_000;
 /**
- * Maximum number of objects in a list; a larger list fails. Kubernetes supports up to 150,000 pods.
+ * Maximum number of objects in a list response. A longer list is treated as an error. For
+ * comparison, Kubernetes supports up to 150,000 pods.
  */
 const MAX_OBJECTS = 500_000;
 
 type State =
   | { readonly kind: 'waiting'; readonly atMs: number; readonly next: ReflectorAction }
   | { readonly kind: 'listing' }
-  /** `openedMs` is null until the API server has accepted the watch. */
+  /**
+   * A watch request is in progress. `openedMs` is the time at which the API server accepted it, or
+   * null until then.
+   */
   | { readonly kind: 'watching'; readonly openedMs: number | null };
 
 export class Reflector {
@@ -78,7 +82,8 @@ export class Reflector {
   #pages: unknown[] = [];
   #version = '';
   /**
-   * The numbers of consecutive failed lists and short-lived watches, which determine the backoff.
+   * The number of consecutive failed list requests, and the number of consecutive short-lived
+   * watches. These counters determine the retry backoff.
    */
   #failedLists = 0;
   #brokenWatches = 0;
@@ -94,7 +99,7 @@ export class Reflector {
     this.#state = { kind: 'waiting', atMs: nowMs, next: { kind: 'list', continueToken: '' } };
   }
 
-  /** Whether at least one list has succeeded. */
+  /** Whether at least one list request has succeeded. */
   get synced(): boolean {
     return this.#synced;
   }
@@ -176,7 +181,7 @@ export class Reflector {
     this.#watchAt(nowMs + REWATCH_MS);
   }
 
-  /** Handles a failed request or a broken watch by scheduling a new list with backoff. */
+  /** Handles a failed request or a broken watch by scheduling a new list request with backoff. */
   handleFailure(reason: string, nowMs: number): void {
     this.#pages = [];
     const isWatch = this.#state.kind === 'watching';
@@ -184,8 +189,9 @@ export class Reflector {
     const before = isWatch ? this.#brokenWatches++ : this.#failedLists++;
     const limitMs = Math.min(MAX_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(before, 20));
     this.#listAt(nowMs + limitMs * (0.5 + this.#random() / 2));
-    // Don't report the first broken watch. Load balancers drop connections and resource versions
-    // expire routinely, and the next list will reveal a real outage.
+    // Don't report the first broken watch as a failure. Load balancers routinely drop connections,
+    // and resource versions routinely expire. If there is a real outage, the next list request will
+    // fail.
     if (isWatch && before === 0) return;
     this.#isFailing = true;
     this.#sink.failing(reason);

@@ -87,7 +87,8 @@ export class ResourceWatcher {
   async #runLoop({ kind, reflector }: Loop): Promise<void> {
     while (!this.#stopped) {
       const due = reflector.nextTimeout();
-      if (due === null) throw new Error(`the reflector of ${kind.path} has no next step`);
+      if (due === null)
+        throw new Error(`internal error: no list or watch request is scheduled for ${kind.path}`);
       const nowMs = this.#clock.nowMs();
       if (due.atMs > nowMs) await this.#sleep(due.atMs - nowMs);
       const action = reflector.pollAction(this.#clock.nowMs());

@@ -6,7 +6,10 @@
  */
 import { z } from 'zod';
 
-/** The annotation key, which is also the condition type. A pod can use it as a readiness gate. */
+/**
+ * The annotation key with which a pod requests an interface on the second network. It is also the
+ * type of the resulting status condition, which a pod can use as a readiness gate.
+ */
 export const POD_NETWORK = 'weave.works/network';
 /** The network's name in policies and in Multus network attachment definitions. */
 export const NETWORK_NAME = 'weave';

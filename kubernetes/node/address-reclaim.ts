@@ -40,20 +40,35 @@ export interface StoredClusterRecord {
 }
 
 export type AddressReclaimAction =
-  /** Read the record, and pass the result to `handleRecord`. */
+  /**
+   * The caller must read the cluster record from its ConfigMap, and pass the result to
+   * `handleRecord`.
+   */
   | { readonly kind: 'read' }
-  /** Write the record, and then call `handleRecord` or `handleConflict`. */
+  /**
+   * The caller must write the cluster record to its ConfigMap, and then call `handleRecord` or
+   * `handleConflict`.
+   */
   | {
       readonly kind: 'write';
       readonly annotations: Annotations;
-      /** The version to replace, or null if the ConfigMap does not exist yet. */
+      /**
+       * The resource version of the ConfigMap to replace, or null if the ConfigMap does not exist
+       * yet.
+       */
       readonly resourceVersion: string | null;
     }
-  /** Check whether the node exists, and pass the result to `handleNode`. */
+  /**
+   * The caller must ask the API server whether the node exists, and pass the result to
+   * `handleNode`.
+   */
   | { readonly kind: 'look-up'; readonly node: string }
-  /** Reclaim the peer's ranges, and then call `handleRemoved`. */
+  /** The caller must take over the peer's IP address ranges, and then call `handleRemoved`. */
   | { readonly kind: 'remove'; readonly peer: string; readonly node: string }
-  /** Reclaim any ranges that the peer acquired after its removal, and then call `handleCleared`. */
+  /**
+   * The caller must take over any IP address ranges that the peer acquired after its removal, and
+   * then call `handleCleared`.
+   */
   | { readonly kind: 'clear'; readonly peer: string };
 
 export interface AddressReclaimDeps {
@@ -62,25 +77,25 @@ export interface AddressReclaimDeps {
   /** Reports whether a node's Ready condition is true. By default, every node counts as ready. */
   readonly isReady?: (node: string) => boolean;
   /**
-   * Whether this node has a mesh password. If so, the record is marked as encrypted. Defaults to
-   * false.
+   * Whether this node has a network password. If so, it sets the `encrypted` flag in the cluster
+   * record. Defaults to false.
    */
   readonly isEncrypted?: boolean;
 }
 
 /**
- * Maximum random delay before reading the record. All nodes see a deletion at the same time, so
- * their reads are spread out.
+ * Maximum random delay before reading the cluster record. All nodes see a node deletion at the same
+ * time, and the jitter keeps them from querying the API server simultaneously.
  */
 const READ_JITTER_MS = 5_000;
 /**
- * Interval of the periodic resync, which catches missed deletions and reclaims that another node
- * did not finish.
+ * The interval between periodic reads of the cluster record. These reads detect missed node
+ * deletions, and address range takeovers that another node left unfinished.
  */
 const RESYNC_MS = 10 * 60_000;
 /**
- * Delay before a removed peer is checked for leftover ranges. It must not exceed the shortest
- * resync interval.
+ * Delay before checking whether a removed peer still owns any IP address ranges. It must not exceed
+ * the shortest resync interval, which is half of RESYNC_MS.
  */
 const RECHECK_DELAY_MS = RESYNC_MS / 2;
 const FIRST_RETRY_MS = 1_000;
@@ -88,7 +103,7 @@ const MAX_RETRY_MS = 60_000;
 
 type State =
   | { readonly kind: 'resting'; readonly atMs: number }
-  /** The action is waiting to be returned by `pollAction`. */
+  /** An action is due, but `pollAction` has not returned it yet. */
   | { readonly kind: 'ready'; readonly action: AddressReclaimAction }
   | { readonly kind: 'busy'; readonly action: AddressReclaimAction };
 
@@ -107,18 +122,21 @@ export class AddressReclaim {
     former: new Map(),
     isEncrypted: false,
   };
-  /** The node whose deletion the API server has just confirmed. */
+  /** The name of the node that the API server has just confirmed as deleted, or null. */
   #confirmed: string | null = null;
-  /** The peer whose ranges the local router has reclaimed. It may still be listed in the record. */
+  /**
+   * The peer whose IP address ranges the local router has taken over. The cluster record may still
+   * list that peer.
+   */
   #removed: string | null = null;
   /**
-   * The time at which the router last refused to reclaim each peer's ranges. BOUNDED by the size of
-   * the record.
+   * The time at which the router last refused to take over each peer's IP address ranges. BOUNDED
+   * by the number of peers in the cluster record.
    */
   readonly #refusedMs = new Map<string, number>();
   /**
-   * The time at which to check each former peer for leftover ranges. BOUNDED by the size of the
-   * record.
+   * The time at which to check whether each removed peer still owns IP address ranges. BOUNDED by
+   * the number of former peers in the cluster record.
    */
   readonly #clearAtMs = new Map<string, number>();
   #failures = 0;
@@ -135,13 +153,17 @@ export class AddressReclaim {
   }
 
   /**
-   * The UID of the record in which this node was last seen, or null if it has not been seen yet.
+   * The UID of the ConfigMap in which this node last found its own entry, or null if it has not
+   * found the entry yet.
    */
   get listedIn(): string | null {
     return this.#listedIn;
   }
 
-  /** The problem that is currently blocking progress, or null if there is none. */
+  /**
+   * The reason why the cluster record cannot be reconciled at present, or null if there is no
+   * problem.
+   */
   get problem(): string | null {
     return this.#problem;
   }
@@ -154,14 +176,14 @@ export class AddressReclaim {
     return this.#nameConflict;
   }
 
-  /** The record as this node last read or wrote it. */
+  /** The cluster record as this node last read or wrote it. */
   get record(): ClusterRecord {
     return this.#record;
   }
 
   /**
-   * Updates the set of all node names, and schedules a read of the record if a node has
-   * disappeared.
+   * Updates the set of node names in the cluster. Schedules a read of the cluster record if a node
+   * has been deleted.
    */
   handleNodes(nodes: ReadonlySet<string>, nowMs: number): void {
     const before = this.#nodes;
@@ -194,7 +216,10 @@ export class AddressReclaim {
     return action;
   }
 
-  /** Handles the result of a read or write. `stored` is null if the ConfigMap does not exist. */
+  /**
+   * Handles the result of reading or writing the cluster record. `stored` is null if its ConfigMap
+   * does not exist.
+   */
   handleRecord(stored: StoredClusterRecord | null, nowMs: number): void {
     this.#stored = stored;
     this.#confirmed = null;
@@ -210,7 +235,10 @@ export class AddressReclaim {
     this.#decide(nowMs);
   }
 
-  /** Handles a write that failed because the record changed after it was read. */
+  /**
+   * Handles a write conflict, which means that another node changed the cluster record after this
+   * node read it.
+   */
   handleConflict(nowMs: number): void {
     const waitMs = FIRST_RETRY_MS * (0.5 + this.#random() / 2);
     this.#state = { kind: 'resting', atMs: nowMs + waitMs };
@@ -219,8 +247,9 @@ export class AddressReclaim {
   handleNode(exists: boolean, nowMs: number): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind !== 'look-up') return;
-    // If the node exists, our node list is stale. Wait for the list to catch up.
-    if (exists) this.#idle(null, nowMs, this.#hasBegun(action.node) ? MAX_RETRY_MS : RESYNC_MS);
+    // If the node still exists, the cached node list is stale. Try again later.
+    if (exists)
+      this.#idle(null, nowMs, this.#hasReservedTakeover(action.node) ? MAX_RETRY_MS : RESYNC_MS);
     else {
       this.#confirmed = action.node;
       this.#decide(nowMs);
@@ -228,7 +257,8 @@ export class AddressReclaim {
   }
 
   /**
-   * Records that the router has reclaimed the peer's ranges, and removes the peer from the record.
+   * Handles the successful takeover of a peer's IP address ranges by removing that peer from the
+   * cluster record.
    */
   handleRemoved(): void {
     const { action } = this.#state as { action: AddressReclaimAction };
@@ -239,7 +269,10 @@ export class AddressReclaim {
     this.#problem = null;
   }
 
-  /** Records that a former peer has no ranges left, and drops it from the list of former peers. */
+  /**
+   * Handles the confirmation that a removed peer owns no more IP address ranges by dropping it from
+   * the list of former peers.
+   */
   handleCleared(): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind === 'clear') this.#write(withoutFormerPeer(this.#record, action.peer));
@@ -249,13 +282,13 @@ export class AddressReclaim {
   handleFailure(reason: string, nowMs: number): void {
     const { action } = this.#state as { action: AddressReclaimAction };
     if (action.kind === 'clear') {
-      // This usually means that the peer is still running, although it is no longer in the record.
+      // A failure here usually means that the removed peer is still running. Check it again later.
       this.#clearAtMs.set(action.peer, nowMs + RECHECK_DELAY_MS);
       this.#decide(nowMs);
       return;
     }
-    // Move this peer to the back of the queue, so that a deleted node that is still running cannot
-    // block other reclaims.
+    // Move this peer to the back of the queue. Otherwise, a deleted node that is still running
+    // would block the takeover of other nodes' address ranges.
     if (action.kind === 'remove') this.#refusedMs.set(action.peer, nowMs);
     const limitMs = Math.min(MAX_RETRY_MS, FIRST_RETRY_MS * 2 ** Math.min(this.#failures, 20));
     this.#failures += 1;
@@ -267,33 +300,39 @@ export class AddressReclaim {
     const nodes = this.#nodes;
     const self = this.self;
     this.#nameConflict = null;
-    const own = this.#record.peers.find(({ peer }) => peer === self.peer);
-    if (own?.node === self.node) this.#listedIn = this.#stored?.uid ?? null;
+    const localEntry = this.#record.peers.find(({ peer }) => peer === self.peer);
+    if (localEntry?.node === self.node) this.#listedIn = this.#stored?.uid ?? null;
     if (nodes === null) {
       this.#idle("the cluster's nodes have not been listed yet", nowMs);
     } else if (!nodes.has(self.node)) {
-      // Don't register under a node name that doesn't exist, because other nodes would reclaim our
-      // ranges.
+      // Don't register under the name of a node that doesn't exist. Other nodes would treat this
+      // node as deleted and take over its address ranges.
       this.#idle(
         `the cluster has no node "${self.node}"; HOSTNAME must be the name of this node`,
         nowMs,
       );
-    } else if (own !== undefined && own.node !== self.node && nodes.has(own.node)) {
-      const text = `node "${own.node}" has the same peer name ${self.peer}`;
-      if (this.#isReady(own.node)) {
+    } else if (
+      localEntry !== undefined &&
+      localEntry.node !== self.node &&
+      nodes.has(localEntry.node)
+    ) {
+      const text = `node "${localEntry.node}" has the same peer name ${self.peer}`;
+      if (this.#isReady(localEntry.node)) {
         this.#nameConflict = `${text}, probably because the disk was cloned; give this node a new /etc/machine-id, delete its /var/lib/weave and reboot it`;
       }
-      const renamed = `${text}; if that is this node's former name, delete the node "${own.node}"`;
-      // Check a conflict again soon, because a node that has shut down stays Ready for a while.
+      const renamed = `${text}; if that is this node's former name, delete the node "${localEntry.node}"`;
+      // If there is a peer name conflict, check again soon. The other node may have shut down
+      // already, because its Ready condition stays true for a while.
       const pauseMs = this.#nameConflict === null ? RESYNC_MS : MAX_RETRY_MS;
       this.#idle(this.#nameConflict ?? renamed, nowMs, pauseMs);
-    } else if (own?.node !== self.node || (this.#isEncrypted && !this.#record.isEncrypted)) {
+    } else if (localEntry?.node !== self.node || (this.#isEncrypted && !this.#record.isEncrypted)) {
       const isEncrypted = this.#isEncrypted || this.#record.isEncrypted;
       this.#write({ ...withPeer(this.#record, self), isEncrypted });
     } else {
       const returned = this.#findReappeared(nodes);
-      // If we already reclaimed the ranges and only the final write failed, remove the entry.
-      // Otherwise just withdraw our marker.
+      // If this node has already taken over the peer's address ranges, remove the peer from the
+      // cluster record. Otherwise, only remove the annotation that reserves the takeover for this
+      // node.
       const without = returned?.peer === this.#removed ? withoutPeer : withoutReclaimMarker;
       if (returned !== undefined) this.#write(without(this.#record, returned.peer));
       else this.#removeNext(reclaimablePeers(this.#record, self, nodes), nowMs);
@@ -303,8 +342,8 @@ export class AddressReclaim {
   #removeNext(gone: readonly ClusterPeer[], nowMs: number): void {
     const listedPeers = new Set(this.#record.peers.map(({ peer }) => peer));
     /**
-     * Whether another node holds the marker for this node's previous peer name. If so, we check
-     * again sooner.
+     * Whether another node is taking over the address ranges of this node's previous peer name. If
+     * so, the cluster record is read again sooner.
      */
     let isAwaited = false;
     for (const peer of this.#refusedMs.keys())
@@ -312,9 +351,9 @@ export class AddressReclaim {
     const refusedMs = ({ peer }: ClusterPeer): number => this.#refusedMs.get(peer) ?? 0;
     for (const { peer, node } of [...gone].sort((a, b) => refusedMs(a) - refusedMs(b))) {
       const reclaimer = this.#record.reclaimers.get(peer);
-      const hasOurMarker = reclaimer === this.self.peer;
+      const isReservedLocally = reclaimer === this.self.peer;
       if (
-        !hasOurMarker &&
+        !isReservedLocally &&
         reclaimer !== undefined &&
         listedPeers.has(reclaimer) &&
         reclaimer !== peer
@@ -323,11 +362,11 @@ export class AddressReclaim {
         continue;
       }
       const action: AddressReclaimAction =
-        hasOurMarker && this.#removed === peer
+        isReservedLocally && this.#removed === peer
           ? this.#writeAction(withoutPeer(this.#record, peer))
           : node !== this.self.node && this.#confirmed !== node
             ? { kind: 'look-up', node }
-            : hasOurMarker
+            : isReservedLocally
               ? { kind: 'remove', peer, node }
               : this.#writeAction(withReclaimMarker(this.#record, peer, this.self.peer));
       this.#state = { kind: 'ready', action };
@@ -340,8 +379,8 @@ export class AddressReclaim {
   }
 
   /**
-   * Returns a former peer that is due to be checked for leftover ranges. Its node must have been
-   * deleted, or be running a different peer.
+   * Returns a removed peer that is due to be checked for remaining IP address ranges, or null if
+   * there is none. A peer qualifies only if its node has been deleted or now runs a different peer.
    */
   #nextFormer(nowMs: number): string | null {
     const { former, peers } = this.#record;
@@ -365,27 +404,27 @@ export class AddressReclaim {
     return { kind: 'write', annotations, resourceVersion };
   }
 
-  #hasBegun(node: string): boolean {
+  #hasReservedTakeover(node: string): boolean {
     const { peers, reclaimers: takers } = this.#record;
     return peers.some((one) => one.node === node && takers.get(one.peer) === this.self.peer);
   }
 
   /**
-   * Returns a peer that we had marked for reclaiming, but whose node has reappeared. The node may
-   * be a new machine with the same name. Only that machine can tell, and our marker would stop it
-   * from reclaiming the ranges.
+   * Returns a peer whose address ranges this node has reserved for takeover, but whose Kubernetes
+   * node exists again. That node may be a new machine with the same name. Only the machine itself
+   * can determine this, so the reservation must be released to let it take over the ranges.
    */
   #findReappeared(nodes: ReadonlySet<string>): ClusterPeer | undefined {
     return this.#record.peers.find(({ peer, node }) => {
-      const hasOurMarker = this.#record.reclaimers.get(peer) === this.self.peer;
-      return hasOurMarker && node !== this.self.node && nodes.has(node);
+      const isReservedLocally = this.#record.reclaimers.get(peer) === this.self.peer;
+      return isReservedLocally && node !== this.self.node && nodes.has(node);
     });
   }
 
   #idle(problem: string | null, nowMs: number, pauseMs = RESYNC_MS): void {
     this.#problem = problem;
     this.#failures = 0;
-    // If the nodes have not been listed yet, `handleNodes` shortens this wait.
+    // If the node list has not arrived yet, `handleNodes` shortens this delay when it does.
     this.#state = { kind: 'resting', atMs: nowMs + pauseMs * (0.5 + this.#random() / 2) };
   }
 }

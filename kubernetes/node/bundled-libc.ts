@@ -11,8 +11,8 @@ import { LIBC_DIRECTORY } from '../../api/cni-conflist.js';
 import { replaceFile } from '../../core/io/replace-file.js';
 
 /**
- * The directory of the bundled libraries as the host sees it. It is fixed, even if the runtime
- * keeps its plugins elsewhere.
+ * The path of the bundled libraries on the host. This path is always the same, even if the
+ * container runtime uses a different CNI plugin directory.
  */
 const HOST_LIBRARY_DIRECTORY = join('/opt/cni/bin', LIBC_DIRECTORY);
 const LOADER = 'ld.so';
@@ -28,7 +28,7 @@ const SOURCES = [
 const LIBRARIES = ['libc.so.6', 'libdl.so.2', 'libm.so.6', 'libpthread.so.0'];
 
 /**
- * How much of an ELF binary to search for the interpreter path, which is near the start.
+ * The number of bytes at the start of an ELF binary that are searched for the interpreter path.
  * Source: elf(5).
  */
 const MAX_HEADER_BYTES = 4096;

@@ -106,10 +106,8 @@ export class ClusterApi {
    */
   async clusterId(): Promise<string | null> {
     const path = `/api/v1/namespaces/${NAMESPACE}`;
-    const right = 'get namespaces';
-    const found = await orNull(404, () =>
-      this.#client.json({ method: 'GET', path, permission: right }),
-    );
+    const permission = 'get namespaces';
+    const found = await orNull(404, () => this.#client.json({ method: 'GET', path, permission }));
     return found === null ? null : namespaceSchema.parse(found).metadata.uid;
   }
 
@@ -119,10 +117,8 @@ export class ClusterApi {
    */
   async serviceRanges(): Promise<readonly string[]> {
     const path = '/apis/networking.k8s.io/v1/servicecidrs';
-    const right = 'list servicecidrs';
-    const found = await orNull(404, () =>
-      this.#client.json({ method: 'GET', path, permission: right }),
-    );
+    const permission = 'list servicecidrs';
+    const found = await orNull(404, () => this.#client.json({ method: 'GET', path, permission }));
     const items = found === null ? [] : serviceRangesSchema.parse(found).items;
     return items.flatMap(({ spec }) => spec.cidrs);
   }
@@ -142,17 +138,15 @@ export class ClusterApi {
       timeoutMs: PODS_TIMEOUT_MS,
     });
     const { items } = podsSchema.parse(value);
-    const leaving = items.filter(({ metadata }) => metadata.deletionTimestamp != null);
-    return leaving.length > 0 && leaving.length < items.length;
+    const terminating = items.filter(({ metadata }) => metadata.deletionTimestamp != null);
+    return terminating.length > 0 && terminating.length < items.length;
   }
 
   /** Reads the cluster record. Returns null if its ConfigMap does not exist. */
   async readRecord(): Promise<StoredClusterRecord | null> {
-    const right = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
+    const permission = `get configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
     const path = CONFIG_MAP_PATH;
-    const value = await orNull(404, () =>
-      this.#client.json({ method: 'GET', path, permission: right }),
-    );
+    const value = await orNull(404, () => this.#client.json({ method: 'GET', path, permission }));
     this.#configMap = null;
     return value === null ? null : this.#cacheConfigMap(value);
   }
@@ -168,26 +162,27 @@ export class ClusterApi {
     if (old === null) {
       const metadata = { name: CONFIG_MAP, namespace: NAMESPACE, annotations };
       const value = { apiVersion: 'v1', kind: 'ConfigMap', metadata };
-      const right = `create configmaps in ${NAMESPACE}`;
+      const permission = `create configmaps in ${NAMESPACE}`;
       const body = { type: JSON_TYPE, value };
-      const call = { method: 'POST', path: CONFIG_MAPS_PATH, permission: right, body } as const;
+      const call = { method: 'POST', path: CONFIG_MAPS_PATH, permission, body } as const;
       return await orNull(409, () => this.#client.json(call));
     }
     const value = { ...old, metadata: { ...old.metadata, annotations } };
-    const right = `update configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
+    const permission = `update configmaps/${CONFIG_MAP} in ${NAMESPACE}`;
     const call = {
       method: 'PUT',
       path: CONFIG_MAP_PATH,
-      permission: right,
+      permission,
       body: { type: JSON_TYPE, value },
     } as const;
-    // A 404 is also a conflict: it means that the ConfigMap was deleted after we read it.
+    // Treat a 404 as a write conflict too, because it means that the ConfigMap was deleted after it
+    // was read.
     return await orNull(409, () => orNull(404, () => this.#client.json(call)));
   }
 
   /**
-   * Reads the mesh password. Returns null if the Secret does not exist. The `password` field is
-   * null if the key is missing or empty.
+   * Reads the network password from its Secret. Returns null if the Secret does not exist. The
+   * `password` field is null if the Secret's key is missing or empty.
    */
   async readPassword(secret: PasswordSecret): Promise<StoredPassword | null> {
     const data = await this.#readSecret(secret);
@@ -197,8 +192,9 @@ export class ClusterApi {
   }
 
   /**
-   * Classifies the password in the Secret, or returns null if the Secret does not exist. An empty
-   * string counts as `current`, because it deliberately disables encryption.
+   * Reports whether the password in the Secret is current, outdated or missing. Returns null if the
+   * Secret does not exist. An empty password counts as current, because it is a deliberate way to
+   * disable encryption.
    * @param isOld Reports whether a password has been superseded by a newer one.
    */
   async passwordState(
@@ -213,11 +209,9 @@ export class ClusterApi {
   }
 
   async #readSecret({ namespace, name }: PasswordSecret): Promise<Record<string, string> | null> {
-    const right = `get secrets/${name} in ${namespace}`;
+    const permission = `get secrets/${name} in ${namespace}`;
     const path = secretPath(namespace, name);
-    const value = await orNull(404, () =>
-      this.#client.json({ method: 'GET', path, permission: right }),
-    );
+    const value = await orNull(404, () => this.#client.json({ method: 'GET', path, permission }));
     if (value === null) return null;
     this.#secret = secretSchema.parse(value);
     return this.#secret.data ?? {};

@@ -34,15 +34,15 @@ export interface ClusterMemberDeps {
   readonly api: ClusterApi;
   /**
    * Called when this node appears in the cluster record under the given peer name. `record` is the
-   * record's UID.
+   * UID of the ConfigMap that stores the cluster record.
    */
   readonly onListed: (peer: string, record: string) => void;
   readonly env: Pick<Env, 'clock' | 'random' | 'log'>;
 }
 
 /**
- * Debounce delay for updating the router's targets, because nodes appear one by one while a cluster
- * starts.
+ * Debounce delay for updating the list of peers that the router dials. Nodes appear one by one
+ * while a cluster is starting.
  */
 const TARGETS_DELAY_MS = 1_000;
 const TARGETS_JITTER_MS = 4_000;
@@ -82,7 +82,7 @@ export class ClusterMember {
   /** Returns the reason why this node is not in the cluster record yet, or null if it is. */
   notListed(): string | null {
     if (this.#listedIn !== null) return null;
-    return this.#reclaim?.problem ?? 'the entry has not been written yet';
+    return this.#reclaim?.problem ?? 'this node has not been added to the weave-net ConfigMap yet';
   }
 
   /**
@@ -140,7 +140,7 @@ export class ClusterMember {
   /**
    * Starts maintaining the cluster record for a router that has just started.
    * @param peer The router's peer name, formatted as a MAC address.
-   * @param isEncrypted Whether the router has a password. If so, the record is marked as encrypted.
+   * @param isEncrypted Whether the router has a network password, which the cluster record notes.
    */
   join(peer: string, router: RouterPeers, isEncrypted: boolean): void {
     const { clock } = this.#deps.env;
@@ -176,20 +176,20 @@ export class ClusterMember {
   async removeDeletedNodes(members: RouterMembers): Promise<void> {
     const { api } = this.#deps;
     const { clock, log } = this.#deps.env;
-    const [gone, reclaim] = [this.#deleted, this.#reclaim];
-    if (gone === null || reclaim === null || !this.#nodes.isComplete) return;
+    const [deletedNodes, reclaim] = [this.#deleted, this.#reclaim];
+    if (deletedNodes === null || reclaim === null || !this.#nodes.isComplete) return;
     const view = {
       record: reclaim.record,
       nodes: this.#nodes.names,
       isReady: (node: string) => this.#nodes.stateOf(node)?.isReady ?? false,
       isMember: (peer: string) => members.isMember(peer),
     };
-    const due = gone.due(view, clock.nowMs());
+    const due = deletedNodes.due(view, clock.nowMs());
     // Confirm each deletion with the API server, because the node list may be stale.
     const exist = await Promise.all(due.map(({ node }) => api.nodeExists(node)));
     const removed = due.filter((_, index) => exist[index] === false);
     if (removed.length === 0) return;
-    gone.handleRemoved(clock.nowMs());
+    deletedNodes.handleRemoved(clock.nowMs());
     const nodes = removed.map(({ node }) => node).join(' ');
     log.info('removing deleted nodes from the network and rotating the password', { nodes });
     await members.change({ remove: removed.map(({ peer }) => peer), back: [] });
@@ -250,7 +250,7 @@ export class ClusterMember {
       try {
         await this.#perform(reclaim, action, router);
       } catch (error) {
-        this.#deps.env.log.debug('cluster record operation failed', {
+        this.#deps.env.log.debug('failed to process the peer list in the weave-net ConfigMap', {
           step: action.kind,
           code: errorCode(error),
         });
@@ -283,16 +283,16 @@ export class ClusterMember {
         return;
       case 'remove': {
         const { peer, node } = action;
-        // Forcing is safe, because our marker in the record stops other nodes from reclaiming the
-        // same ranges.
+        // Forced removal is safe here. This node has reserved the takeover in the cluster record,
+        // so no other node can take over the same address ranges.
         const { addresses } = await router.removePeer(peer, { force: true, isDeleted: true });
         log.info('reclaimed the addresses of a deleted node', { node, peer, addresses });
         reclaim.handleRemoved();
         return;
       }
       case 'clear':
-        // Don't force this removal. No marker protects it, so the routers must agree on which of
-        // them takes the ranges.
+        // Don't force this removal. The cluster record holds no reservation for it, so the routers
+        // must agree on which of them takes over the address ranges.
         await router.removePeer(action.peer, { force: false, isDeleted: true });
         reclaim.handleCleared();
     }
@@ -303,7 +303,7 @@ export class ClusterMember {
     const { log } = this.#deps.env;
     const { problem } = reclaim;
     if (problem !== this.#lastProblem && problem !== null) {
-      log.warn('failed to reconcile the cluster record', { reason: problem });
+      log.warn('failed to reconcile the peer list in the weave-net ConfigMap', { reason: problem });
     }
     this.#lastProblem = problem;
     const { listedIn, self } = reclaim;

@@ -26,11 +26,11 @@ export interface ClusterRecord {
   readonly reclaimers: ReadonlyMap<string, string>;
   /**
    * Maps recently removed peers to their node names, oldest first. These peers are checked again
-   * later, because a host that was down may know of more ranges that they owned, or they may have
-   * returned and acquired new ranges.
+   * later for IP address ranges. A host that was offline may report additional ranges of theirs, or
+   * a removed peer may have come back and acquired new ranges.
    */
   readonly former: ReadonlyMap<string, string>;
-  /** Whether any node in the cluster has used a mesh password. */
+  /** Whether any node in the cluster has used a network password. */
   readonly isEncrypted: boolean;
 }
 
@@ -48,8 +48,8 @@ const peersSchema = z.object({
 const formerSchema = z.record(peerName, z.string());
 
 /**
- * Returns the annotation key for a peer's reclaim marker, replacing characters that are not allowed
- * in a key.
+ * Returns the key of the annotation that records which node is reclaiming a peer's address ranges.
+ * Characters that are invalid in an annotation key are replaced.
  */
 const markerKey = (peer: string): string => PREFIX + peer.replace(/[^A-Za-z0-9\-_./]/g, '_');
 
@@ -61,10 +61,10 @@ export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
   const text = annotations[PEERS] ?? '{"Peers":[]}';
   const { Peers } = peersSchema.parse(JSON.parse(text));
   const peers = (Peers ?? []).map(({ PeerName, NodeName }) => ({ peer: PeerName, node: NodeName }));
-  const takers = new Map<string, string>();
+  const activeReclaimers = new Map<string, string>();
   for (const { peer } of peers) {
     const reclaimer = annotations[markerKey(peer)];
-    if (reclaimer !== undefined) takers.set(peer, reclaimer);
+    if (reclaimer !== undefined) activeReclaimers.set(peer, reclaimer);
   }
   const former = new Map(
     Object.entries(formerSchema.parse(JSON.parse(annotations[FORMER] ?? '{}'))),
@@ -73,7 +73,7 @@ export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
   for (const { peer } of peers) former.delete(peer);
   return {
     peers,
-    reclaimers: takers,
+    reclaimers: activeReclaimers,
     former,
     isEncrypted: ENCRYPTED in annotations,
   };
@@ -115,20 +115,26 @@ export const withReclaimMarker = (
 });
 
 /**
- * Moves a peer to the list of former peers. Its reclaim markers are removed too, so that other
- * nodes can finish the reclaims that it started.
+ * Moves a peer to the list of former peers. Also releases any address range takeovers that the peer
+ * had reserved, so that other nodes can complete them.
  */
 export function withoutPeer(record: ClusterRecord, removedPeer: string): ClusterRecord {
   const peers = record.peers.filter(({ peer }) => peer !== removedPeer);
-  const takers = [...record.reclaimers].filter(
+  const activeReclaimers = [...record.reclaimers].filter(
     ([peer, reclaimer]) => peer !== removedPeer && reclaimer !== removedPeer,
   );
-  const left = record.peers.filter(({ peer }) => peer === removedPeer);
-  const former = [...record.former, ...left.map(({ peer, node }) => [peer, node] as const)];
-  return { ...record, peers, reclaimers: new Map(takers), former: new Map(former) };
+  const removedEntries = record.peers.filter(({ peer }) => peer === removedPeer);
+  const former = [
+    ...record.former,
+    ...removedEntries.map(({ peer, node }) => [peer, node] as const),
+  ];
+  return { ...record, peers, reclaimers: new Map(activeReclaimers), former: new Map(former) };
 }
 
-/** Drops a former peer from the record, once its leftover ranges have been reclaimed. */
+/**
+ * Removes a peer from the list of former peers. Call this once the peer owns no more address
+ * ranges.
+ */
 export function withoutFormerPeer(record: ClusterRecord, removedPeer: string): ClusterRecord {
   return {
     ...record,
@@ -136,15 +142,18 @@ export function withoutFormerPeer(record: ClusterRecord, removedPeer: string): C
   };
 }
 
-/** Removes the reclaim marker for a peer, so that another node can reclaim its ranges. */
+/**
+ * Releases the reservation on a deleted peer's address ranges, so that another node can take them
+ * over.
+ */
 export function withoutReclaimMarker(record: ClusterRecord, removedPeer: string): ClusterRecord {
-  const takers = [...record.reclaimers].filter(([peer]) => peer !== removedPeer);
-  return { ...record, reclaimers: new Map(takers) };
+  const activeReclaimers = [...record.reclaimers].filter(([peer]) => peer !== removedPeer);
+  return { ...record, reclaimers: new Map(activeReclaimers) };
 }
 
 /**
- * Returns the peers whose ranges can be reclaimed: peers on deleted nodes, and previous peer names
- * of this node. Only a node itself can tell that its peer name has changed.
+ * Returns the peers whose IP address ranges this node may reclaim. These are the peers on deleted
+ * nodes, and any peer that previously ran on this node under a different peer name.
  */
 export function reclaimablePeers(
   record: ClusterRecord,

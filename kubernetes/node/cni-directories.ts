@@ -27,8 +27,8 @@ const RETRY_MS = 1_000;
 const CNI_SETTINGS = /"PluginDirs":(\[[^\]]*\]),"PluginConfDir":("[^"]*")/;
 
 /**
- * Asks the container runtime for its CNI directories. Returns `mounted` if the runtime uses those
- * or does not report any.
+ * Asks the container runtime for its CNI directories. Falls back to the mounted directories if the
+ * runtime does not report any.
  * @param mounted The directories that the manifest mounts.
  * @param procPath The mount point of the host's /proc.
  */
@@ -66,8 +66,8 @@ export async function findCniDirectories(
 }
 
 /**
- * Returns `mounted` if it is one of the runtime's directories, and otherwise the first of those
- * directories.
+ * Returns the mounted directory if the container runtime uses it. Otherwise, returns the first
+ * directory that the runtime uses.
  */
 function choose(mounted: string, root: string, directories: readonly string[]): string {
   const found = directories.map((directory) => resolveInRoot(root, directory));

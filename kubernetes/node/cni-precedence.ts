@@ -9,7 +9,7 @@ import { z } from 'zod';
 import { CONFLIST_FILE, PLUGIN_NAMES } from '../../api/cni-conflist.js';
 
 const CONFIG_NAME = /\.(conf|conflist|json)$/;
-/** Meta-plugins that delegate to other CNI configurations, including ours. */
+/** Matches CNI meta-plugins, which delegate to other CNI configurations such as Weave Net's. */
 const META_PLUGINS = /^(multus|genie|danm)/;
 
 const configSchema = z.looseObject({
@@ -23,14 +23,15 @@ export interface CniConfigFile {
 }
 
 /**
- * Returns the name of the configuration file that takes precedence over ours, or null if there is
- * none.
+ * Returns the name of the CNI configuration file that takes precedence over Weave Net's file, or
+ * null if there is none.
  */
 export function findOverridingCniConfig(files: readonly CniConfigFile[]): string | null {
   for (const { name, text } of filesBefore(files)) {
     const type = firstPlugin(text);
     if (type === null) continue;
-    // Another configuration is harmless if it invokes our plugin, for example as part of a chain.
+    // Another CNI configuration is harmless if it invokes the Weave Net plugin, for example as part
+    // of a plugin chain.
     const invokesWeave =
       META_PLUGINS.test(type) || PLUGIN_NAMES.some((plugin) => text.includes(plugin));
     return invokesWeave ? null : name;
@@ -39,8 +40,8 @@ export function findOverridingCniConfig(files: readonly CniConfigFile[]): string
 }
 
 /**
- * Returns the name of the first invalid file that sorts before ours, or null if there is none. Such
- * a file stops containerd from loading any later file.
+ * Returns the name of the first invalid CNI configuration file that sorts before Weave Net's file,
+ * or null if there is none. Such a file stops containerd from loading any later file.
  */
 export const findInvalidCniConfig = (files: readonly CniConfigFile[]): string | null =>
   filesBefore(files).find(({ text }) => firstPlugin(text) === null)?.name ?? null;
@@ -67,7 +68,8 @@ export function multusDisabledWarning(files: readonly CniConfigFile[]): string |
 }
 
 /**
- * Reports whether the runtime would fall back to another CNI configuration if ours were removed.
+ * Reports whether the container runtime would fall back to another CNI configuration if Weave Net's
+ * were removed.
  */
 export const hasOtherCniConfig = (files: readonly CniConfigFile[]): boolean =>
   files.some(

@@ -34,8 +34,8 @@ export class HostCommands {
   }
 
   /**
-   * Runs a binary from this container in the host's root. The binary has no path there, so it is
-   * passed as a file descriptor.
+   * Runs one of this container's binaries, chrooted into the host's root directory. The binary is
+   * not visible after the chroot, so it is passed as a file descriptor.
    * @throws {WeaveError} `host-command-failed`, with the command's output.
    */
   async runFile(path: string, input: HostCommandInput): Promise<void> {

@@ -93,8 +93,8 @@ function withRoutes(work: (netlink: RouteNetlink) => void): void {
 const POD_PREFIX = `${INTERFACE_PREFIX}pl`;
 
 /**
- * Reports whether any interface name starts with `prefix`. The default matches all Weave Net
- * interfaces, and so shows whether a router has run since boot.
+ * Reports whether any network interface has a name that starts with `prefix`. With the default
+ * prefix, the result shows whether a Weave Net router has run since boot.
  */
 function hasInterfaces(prefix = INTERFACE_PREFIX): boolean {
   const lines = readFileSync('/proc/thread-self/net/dev', 'utf8').split('\n');
@@ -107,8 +107,8 @@ export async function findHostFiles(
   env: Environment,
   log: Logger,
 ): Promise<HostFiles> {
-  // A second-network pod does not mount the CNI directories, so reach them through /proc. Only
-  // `installForMultus` writes to them.
+  // When Weave Net is a secondary network, its pod does not mount the CNI directories. Access them
+  // through the host's /proc instead.
   const hostRoot = kubernetes?.isSecond ? join(procPath, '1/root') : mounted;
   return new HostFiles({
     hostRoot,
@@ -147,8 +147,8 @@ export class HostFiles {
    * @throws {WeaveError} `plugin-not-executable`
    */
   async installPlugin(): Promise<void> {
-    // Create the spool directory now, because pods that an earlier version attached may already
-    // exist.
+    // Create the CNI spool directory now. Pods that an earlier version attached may be deleted
+    // before any new pod is added.
     createSpoolDirectory(join(dirname(this.#options.dbPrefix), SPOOL_DIRECTORY));
     await this.#plugins.install();
   }
@@ -187,11 +187,11 @@ export class HostFiles {
   async suspendConflist(): Promise<boolean> {
     const hasBooted = existsSync(this.#listed.path) && !existsSync(this.#configuredPath);
     if (!hasBooted || !existsSync(this.#conflistPath)) return false;
-    // If interfaces exist, the host has not rebooted. The run directory was merely cleaned, and
-    // pods are still running.
+    // If Weave Net interfaces exist, the host has not rebooted and pods are still running. The
+    // marker file is missing only because /run was cleaned.
     if (hasInterfaces()) return false;
-    // Without our file, the runtime would fall back to another one, such as Podman's, and pods
-    // would join the wrong network.
+    // Keep Weave Net's CNI configuration if another one exists, such as Podman's. Otherwise, the
+    // runtime would fall back to it and attach pods to the wrong network.
     if (hasOtherCniConfig(await this.#configs())) return false;
     await rename(this.#conflistPath, this.#suspendedPath);
     return true;
@@ -211,8 +211,8 @@ export class HostFiles {
   }
 
   /**
-   * Writes the CNI configuration, unless an existing or suspended file can be used. Returns whether
-   * a new file was written.
+   * Writes the CNI configuration. An existing file is kept, and a file that `suspendConflist`
+   * renamed is restored. Returns whether a new file was written.
    */
   async writeConflist(): Promise<boolean> {
     await rm(join(this.#configDirectory, LEGACY_CNI_CONFIG_FILE), { force: true });
@@ -243,13 +243,14 @@ export class HostFiles {
   }
 
   /**
-   * Returns the CNI files that have been deleted since setup. A missing configuration is not
-   * reported if another one exists, because the administrator may be switching to another network.
+   * Returns the CNI files that have been deleted since setup. Weave Net's configuration file is not
+   * reported if another CNI configuration exists, because the administrator may be switching to
+   * another network plugin.
    */
   async missing(): Promise<readonly string[]> {
     if (!existsSync(this.#configuredPath)) {
-      // Uninstalling deletes the configuration first. If it still exists, /run was merely cleaned,
-      // so recreate the marker.
+      // The marker file is missing. If the CNI configuration still exists, /run was cleaned rather
+      // than Weave Net being uninstalled, so recreate the marker file.
       if (existsSync(this.#conflistPath)) await this.#markConfigured();
       return [];
     }
@@ -269,8 +270,8 @@ export class HostFiles {
   }
 
   /**
-   * Returns the name of an invalid CNI configuration that sorts before ours, or null if there is
-   * none.
+   * Returns the name of an invalid CNI configuration file that sorts before Weave Net's file, or
+   * null if there is none.
    */
   async invalidConfig(): Promise<string | null> {
     return findInvalidCniConfig(await this.#configs());
@@ -366,8 +367,8 @@ export class HostFiles {
     const configuration = cniConfigLeftover(this.#configDirectory);
     const isConfigured = existsSync(this.#configuredPath) || configuration.find().length > 0;
     configuration.remove();
-    // If Weave Net was only a second network, the pods' rules belong to the primary network and
-    // must stay.
+    // If Weave Net was only a secondary network, the pods' firewall rules belong to the primary
+    // network and must be kept.
     const errors = isConfigured ? await detachAllPods(this.#host, this.#plugins.folder) : [];
     await rm(this.#configuredPath, { force: true });
     this.#plugins.remove();

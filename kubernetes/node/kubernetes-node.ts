@@ -54,8 +54,8 @@ const STANDBY_POLL_MS = 1_000;
 /** How long to wait for the node list before starting the router without it. */
 const PEERS_TIMEOUT_MS = 10_000;
 /**
- * How long a terminating pod keeps routing while it waits for its replacement. The grace period in
- * the manifests is 30 s, and the router needs part of that to shut down.
+ * How long a terminating pod keeps forwarding traffic while it waits for its replacement. This is
+ * less than the pod's 30 s termination grace period, to leave time for the router to shut down.
  */
 export const SUCCESSOR_LIMIT_MS = 20_000;
 /** Maximum number of node names in one log line. */
@@ -64,8 +64,8 @@ const MAX_NAMED_NODES = 20;
 export interface NodeDeps {
   readonly processEnv: Environment;
   /**
-   * The environment without a scheduler. The scheduler belongs to the router, so it is passed to
-   * `start` later.
+   * The shared services, except for the scheduler. The router creates the scheduler later and
+   * passes it to `start`.
    */
   readonly env: Omit<Env, 'scheduler'>;
 }
@@ -82,7 +82,7 @@ interface NodeComponents extends NodeDeps {
   readonly passwords: PasswordContext;
   /** The second-network controller, or null if Weave Net is the cluster's primary network. */
   readonly second: SecondNetwork | null;
-  /** The mesh password, or an empty string if encryption is disabled. Must not be logged. */
+  /** The network password, or an empty string if encryption is disabled. It must not be logged. */
   readonly password: string;
   /**
    * Environment variables for the settings that are discovered at run time: the password, the peers
@@ -107,44 +107,46 @@ export async function prepareNode(
   const running = new RouterClient(httpTransport([socket]));
   const readyFile = new ReadyFile();
   const wasReady = readyFile.isReady;
-  // If this pod was ready, its router has just crashed. Skip the slow checks to restart it quickly.
+  // If the readiness file still says "ready", this pod's router has just crashed. Skip the slow
+  // startup checks so that it restarts quickly.
   const isRestart = wasReady && !readyFile.isStandby;
   if (readyFile.isStandby) await standBy(running, { config, readyFile, env });
   readyFile.write(STARTING);
   await raiseCpuShare(config.procPath, log);
   // Don't await this yet, so that a restart is not blocked by a hung container runtime.
   const host = findHostFiles(config, processEnv, log);
-  // Check both the state lock and the control socket, because the other pod may mount a different
-  // volume for one of them.
+  // Detect another pod's router through both the state lock and the control socket. The two pods
+  // may share only one of the volumes that hold them.
   const lock = new StateLock(config, env);
   const isServed = async (): Promise<boolean> => !lock.isFree() || (await running.isRunning());
   const isFirst = !isRestart && !(await isServed());
   if (kubernetes.isSecond) (await host).assertNotPrimaryNetwork();
   else if (isFirst && (await (await host).suspendConflist())) {
-    log.info('the host has rebooted; holding new pods until the router is ready');
+    log.info('the host has rebooted; delaying the start of new pods until the router is ready');
   }
   const client = new KubernetesClient(processEnv);
   const api = new ClusterApi(client);
-  const origin = new StaleStateCheck(nodeName, { host, api, log });
+  const staleStateCheck = new StaleStateCheck(nodeName, { host, api, log });
   const member = new ClusterMember(
     { nodeName, connectsToNodes, otherPeers: config.peers },
     {
       api,
       env,
       onListed: (peer, record) => {
-        origin.saveRegistration(peer, record).catch((error: unknown) => {
+        staleStateCheck.saveRegistration(peer, record).catch((error: unknown) => {
           log.warn("failed to store this node's peer name", { error: errorText(error) });
         });
       },
     },
   );
-  // Watch the nodes temporarily. The router starts its own watch once it is running.
-  const follower = new ResourceWatcher(client, member.kinds, env);
-  follower.start();
+  // Watch the cluster's nodes only during this preparation phase. The router starts a separate
+  // watch once it is running.
+  const nodeWatcher = new ResourceWatcher(client, member.kinds, env);
+  nodeWatcher.start();
   const nodes = () => member.peers(PEERS_TIMEOUT_MS);
   const passwords = { secret: passwordSecret, api, nodes, running, log };
   const password = processEnv['WEAVE_PASSWORD'] ?? (await waitForMeshPassword(passwords, wasReady));
-  if (!isRestart && !(await isServed())) await origin.check();
+  if (!isRestart && !(await isServed())) await staleStateCheck.check();
   if (!isRestart) {
     const hasOtherRouter = await isServed();
     await waitForCondition('this node can run a router', { log, sleep }, async () => {
@@ -167,7 +169,7 @@ export async function prepareNode(
     log.warn('the node list is unavailable; connecting to the peers from the previous run');
   }
   logUnreachableNodes(member, log);
-  await follower.stop();
+  await nodeWatcher.stop();
   if (kubernetes.isSecond && !isRestart && config.ipam !== null) {
     const serviceCidrs = await api.serviceRanges().catch(() => []);
     const services = [...serviceCidrs, processEnv['KUBERNETES_SERVICE_HOST'] ?? ''];
@@ -222,27 +224,31 @@ function findStartupProblem({
   // the stored state.
   if (!hasNodeList) return hasOtherRouter ? 'the API server is not responding' : null;
   const node = member.ownNode();
-  // Other nodes would treat this one as deleted and reclaim its addresses.
+  // Refuse to start without a Node object. Other nodes would treat this node as deleted and reclaim
+  // its addresses.
   if (node === undefined) return `the cluster has no node "${nodeName}"`;
-  const own = listLocalAddresses();
-  if (node.internal.length > 0 && !node.internal.some((address) => own.includes(address))) {
+  const localAddresses = listLocalAddresses();
+  if (
+    node.internal.length > 0 &&
+    !node.internal.some((address) => localAddresses.includes(address))
+  ) {
     return `this pod is not on the host network of node "${nodeName}" (${node.internal.join(' and ')}); set "hostNetwork: true", and set HOSTNAME from spec.nodeName`;
   }
   return config.kubernetes?.isSecond
     ? null
-    : findServiceRangeOverlap(processEnv['KUBERNETES_SERVICE_HOST'], config.ipam, own);
+    : findServiceRangeOverlap(processEnv['KUBERNETES_SERVICE_HOST'], config.ipam, localAddresses);
 }
 
 /**
- * Waits as a standby, and resolves if the router that took over fails. Exiting is not an option,
- * because the kubelet would restart this container and it would take over again.
+ * Waits on standby after a handover, and resolves if the new router fails. The process must not
+ * exit instead, because the kubelet would restart it and it would then displace the new router.
  */
 async function standBy(
   running: RouterClient,
   { config, readyFile, env }: Pick<NodeComponents, 'config' | 'readyFile' | 'env'>,
 ): Promise<void> {
   const { clock, log } = env;
-  log.info('another router has taken over; waiting on standby');
+  log.info("another pod's router is now serving this node; waiting on standby");
   const lock = new StateLock(config, env);
   const state = async (): Promise<SuccessorState> => {
     // The kernel releases the lock whenever the other router exits, even if it crashes.
@@ -256,7 +262,7 @@ async function standBy(
     readyFile.standBy();
     await sleep(STANDBY_POLL_MS);
   }
-  log.warn('leaving standby to take over again', { reason });
+  log.warn('the replacement router failed; restarting the router in this pod', { reason });
 }
 
 function logUnreachableNodes(member: ClusterMember, log: Logger): void {
@@ -314,18 +320,19 @@ export class KubernetesNode {
   }
 
   /**
-   * The IP families in which pods get addresses: those of the node's addresses and of the Service
-   * network. Both families are used until the node is known, and always on a second network.
+   * The IP families in which pods get addresses. These are the families of the node's addresses and
+   * of the Service network. Both IPv4 and IPv6 are used if the Node object is not known yet, or if
+   * Weave Net is a secondary network.
    */
   get podFamilies(): readonly Family[] {
     const { member, processEnv, second } = this.#components;
     if (second !== null) return FAMILIES;
-    const ofNode = member.ownNode()?.families ?? [];
+    const nodeFamilies = member.ownNode()?.families ?? [];
     const service = toIp(processEnv['KUBERNETES_SERVICE_HOST'] ?? '');
     return FAMILIES.filter(
       (family) =>
-        ofNode.length === 0 ||
-        ofNode.includes(family) ||
+        nodeFamilies.length === 0 ||
+        nodeFamilies.includes(family) ||
         (service !== null && ipFamily(service) === family),
     );
   }
@@ -381,7 +388,8 @@ export class KubernetesNode {
   }
 
   /**
-   * Prepares for another pod's router to take over. This pod's next process will start on standby.
+   * Prepares for the handover to another pod's router. If this pod's container restarts, it starts
+   * on standby.
    */
   handOver(): void {
     this.#components.second?.close();
@@ -390,23 +398,24 @@ export class KubernetesNode {
 
   /**
    * Delays shutdown by `SUCCESSOR_LIMIT_MS` if this pod is being replaced. The DaemonSet controller
-   * deletes an unready pod as soon as its replacement is created, before that pod has started. The
-   * router therefore keeps running to give its successor time to take over.
+   * deletes an unready pod as soon as it creates the replacement, without waiting for the
+   * replacement to start. The delay keeps the network up until the handover.
    */
   async waitForReplacement(): Promise<void> {
     const { api, kubernetes, env } = this.#components;
     const { log } = env;
     if (this.#isLeaving) return;
     this.#isLeaving = true;
-    // If the API server does not respond, shut down immediately, as for a permanent deletion.
+    // If the API server does not respond, assume that there is no replacement pod and shut down
+    // immediately.
     if (!(await api.isReplaced(kubernetes.nodeName).catch(() => false))) return;
     log.info('this pod is being replaced; routing continues until the new pod is up');
     await sleep(SUCCESSOR_LIMIT_MS);
   }
 
   /**
-   * Removes deleted nodes from the mesh. Also restarts the router if it has been locked out and a
-   * new password is available.
+   * Removes deleted nodes from the mesh. Also restarts the router if its peers reject it and the
+   * Secret holds a newer network password.
    */
   async #reconcileMembers(router: NodeRouter): Promise<void> {
     const { member, passwords, env } = this.#components;
@@ -416,7 +425,7 @@ export class KubernetesNode {
     await member.removeDeletedNodes(members);
     if (!(await canRejoinWithNewPassword(members, passwords))) return;
     log.warn(
-      'peers are rejecting this node and the mesh password has changed; restarting with the new password',
+      'peers are rejecting this node and the network password has changed; restarting with the new password',
     );
     // The kubelet restarts the container, which then reads the new password from the Secret.
     router.stop();
@@ -425,8 +434,9 @@ export class KubernetesNode {
   async #updateReadiness(): Promise<void> {
     const { readyFile } = this.#components;
     const health = this.#router?.reporter.health;
-    // After setup, ignore problems that other hosts can cause. The controller replaces unready
-    // pods, so one broken node could otherwise take down all the others.
+    // Once the node is set up, readiness ignores problems that other hosts can cause. The DaemonSet
+    // controller replaces unready pods, so one broken node could otherwise take down all other
+    // nodes.
     const state = this.#isSetUp ? health?.checkLocal() : await health?.ready();
     const { ok, text } = state ?? { ok: false, text: STARTING };
     if (readyFile.isStandby) return;
@@ -459,8 +469,8 @@ export class KubernetesNode {
     }
     this.#isSetUp = true;
     await this.#updateReadiness();
-    // A node whose password is rejected never becomes ready, so it cannot get here and write that
-    // password to the Secret.
+    // This point is reached only after the router is ready. A node with a rejected password
+    // therefore never writes that password to the Secret.
     await watchPassword(router.members, passwords, () => member.nodeCount(), pause);
   }
 

@@ -1,8 +1,8 @@
 /**
  * Periodic checks, run every 30 s, for problems that can appear after node setup:
  *
- * - Other software, such as a node upgrade, may delete the CNI plugin or its configuration, or add a
- *   configuration that takes precedence. Pods then get no network or the wrong one.
+ * - Other software, such as a node upgrade, may delete the CNI plugin or its configuration, or add
+ *   a configuration that takes precedence. Pods then get no network or the wrong one.
  * - containerd stops watching the configuration directory if it is deleted and recreated. It also
  *   loads no configuration while an invalid file sorts before ours.
  * - A cloud controller may set NetworkUnavailable again until it has created a cloud route, which
@@ -30,8 +30,8 @@ export interface NodeMaintenanceDeps {
      */
     overruled(): Promise<string | null>;
     /**
-     * Returns the name of an invalid CNI configuration that sorts before ours, or null if there is
-     * none.
+     * Returns the name of an invalid CNI configuration file that sorts before Weave Net's file, or
+     * null if there is none.
      */
     invalidConfig(): Promise<string | null>;
     /** Returns the stored CIDRs that this run and earlier runs assigned to the bridge. */
@@ -66,7 +66,10 @@ export class NodeMaintenance {
     this.#deps = deps;
   }
 
-  /** The checks to schedule, keyed by task name. Any of them may reject. */
+  /**
+   * The periodic checks to schedule, keyed by task name. A check's promise rejects if the check
+   * fails.
+   */
   readonly checks: Readonly<Record<string, () => Promise<void>>> = {
     'check CNI files': () => this.#checkFiles(),
     'check the container runtime': () => this.#checkRuntime(),
@@ -79,8 +82,8 @@ export class NodeMaintenance {
     let problem: string | null;
     try {
       const missing = (await host.missing()).join(', ');
-      // Restore files only if two consecutive checks agree, so as not to interfere with a manual
-      // uninstall in progress.
+      // Restore files only if they were missing in two consecutive checks. This avoids interfering
+      // with a manual uninstall that is in progress.
       if (missing !== '' && missing === this.#previouslyMissing) {
         await host.restore();
         env.log.warn('restored CNI files that other software had deleted', {
@@ -98,8 +101,8 @@ export class NodeMaintenance {
   async #checkRuntime(): Promise<void> {
     const { cluster, host, env } = this.#deps;
     const reason = cluster.node()?.runtimeError ?? null;
-    // Warn only on the second consecutive failure. The runtime may have just started, and the
-    // kubelet takes up to ten seconds to report that.
+    // Warn only on the second consecutive failure. The container runtime may have just recovered,
+    // and the kubelet takes up to ten seconds to report a recovery.
     const isPersistent = reason !== null && this.#wasRuntimeFailing;
     this.#wasRuntimeFailing = reason !== null;
     if (!isPersistent) {
@@ -131,7 +134,10 @@ export class NodeMaintenance {
     this.#previousReason = reason;
     const remedy =
       'if this keeps happening, run the cloud controller with --configure-cloud-routes=false';
-    env.log.warn("restored the node's network status after it was reset", { reason, remedy });
+    env.log.warn("restored the Node object's network status after another component had reset it", {
+      reason,
+      remedy,
+    });
   }
 
   async #checkAddresses(): Promise<void> {
@@ -139,14 +145,14 @@ export class NodeMaintenance {
     const stored = await host.bridgeAddresses();
     const former = stored.filter((one) => !exposed.includes(one));
     const inUse = former.length === 0 ? [] : (await router.workloadAddresses()).map(networkText);
-    const left = former.filter((one) => inUse.includes(networkText(one)));
-    for (const address of former.filter((one) => !left.includes(one))) {
+    const stillNeeded = former.filter((one) => inUse.includes(networkText(one)));
+    for (const address of former.filter((one) => !stillNeeded.includes(one))) {
       await router.hide(address);
       env.log.info('removed an old bridge address because no pods remain in its subnet', {
         address,
       });
     }
-    const now = [...exposed, ...left];
+    const now = [...exposed, ...stillNeeded];
     if (now.join() !== stored.join()) await host.noteBridgeAddresses(now);
   }
 }

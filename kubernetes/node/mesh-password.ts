@@ -1,8 +1,8 @@
 /**
- * Chooses the mesh password that a cluster's routers share. The manifest creates an empty Secret,
- * the first node fills it, and the other nodes read it. The administrator does not have to choose a
- * password, and nodes don't need permission to create Secrets, which would let them impersonate any
- * service account.
+ * Chooses the network password that a cluster's routers share. The manifest creates an empty
+ * Secret, the first node fills it, and the other nodes read it. The administrator does not have to
+ * choose a password, and nodes don't need permission to create Secrets, which would let them
+ * impersonate any service account.
  *
  * An empty Secret is not filled in two cases:
  *
@@ -39,8 +39,8 @@ export interface PasswordDeps {
 export type PasswordSource = 'stored' | 'generated' | 'none';
 
 /**
- * Reads the mesh password from the Secret, generating it if necessary. The password is empty if the
- * cluster runs unencrypted.
+ * Reads the network password from the Secret, generating it if necessary. The password is empty if
+ * the cluster runs unencrypted.
  * @throws {WeaveError} `password-secret-missing`, `password-secret-invalid`,
  *   `password-secret-emptied`, or an API server error. The caller should retry.
  */
@@ -52,7 +52,7 @@ export async function loadOrGeneratePassword(
     if (stored === null) {
       throw new WeaveError(
         'password-secret-missing',
-        'the mesh password Secret does not exist; apply the manifest again, or create the Secret',
+        'the network password Secret does not exist; apply the manifest again, or create the Secret',
       );
     }
     if (stored.password !== null) {
@@ -63,7 +63,7 @@ export async function loadOrGeneratePassword(
     if (await deps.isEncryptedRouterRunning()) {
       throw new WeaveError(
         'password-secret-emptied',
-        'the mesh password Secret was emptied while other routers are using a password; waiting for one of them to restore it',
+        'the network password Secret was emptied while other routers are using a password; waiting for one of them to restore it',
       );
     }
     const password = deps.generate();
@@ -80,7 +80,7 @@ function checkText(password: string): void {
   if (!/[\0\ufffd]/.test(password)) return;
   throw new WeaveError(
     'password-secret-invalid',
-    'the mesh password Secret is not valid UTF-8 text; store a text password, such as the output of "openssl rand -base64 24"',
+    'the network password Secret is not valid UTF-8 text; store a text password, such as the output of "openssl rand -base64 24"',
   );
 }
 
@@ -98,7 +98,7 @@ export interface PasswordKeeperDeps {
    * read.
    */
   readonly store: () => Promise<boolean>;
-  /** Returns the number of nodes that poll the Secret. */
+  /** Returns the number of nodes that poll the password Secret. */
   readonly nodes: () => number;
   /** Returns a random number in [0, 1). */
   readonly random: () => number;
@@ -106,22 +106,25 @@ export interface PasswordKeeperDeps {
   readonly sleep: (ms: number) => Promise<void>;
 }
 
-/** Average interval between polls of the Secret across the whole cluster. */
+/**
+ * The average interval between two polls of the password Secret, counting the polls of all nodes
+ * together.
+ */
 const POLL_INTERVAL_MS = 10_000;
 
 /** Keeps the current password in the Secret. Runs until `sleep` rejects. */
 export async function maintainPasswordSecret(deps: PasswordKeeperDeps): Promise<never> {
-  const { readState: look, store, nodes, random, log, sleep } = deps;
-  // Poll once soon after startup, because a node refills an empty Secret only if it has seen the
-  // password there before.
+  const { readState: readSecretState, store, nodes, random, log, sleep } = deps;
+  // Do the first poll soon after startup. A node refills an empty Secret only if it has previously
+  // seen the current password in it.
   for (let [wasStored, pollers] = [false, 1]; ; pollers = Math.max(1, nodes())) {
     // Add jitter so that nodes that started together don't poll together.
     await sleep(POLL_INTERVAL_MS * pollers * 2 * random());
     try {
-      const state = await look();
+      const state = await readSecretState();
       wasStored ||= state === 'current';
       if ((state === 'old' || (state === 'empty' && wasStored)) && (await store())) {
-        log.info('stored the current mesh password in its Secret', { before: state });
+        log.info('stored the current network password in its Secret', { before: state });
       }
     } catch {
       // Try again at the next poll. An API server outage is reported elsewhere.

@@ -26,7 +26,10 @@ const nodeSchema = z.object({
 
 type NodeObject = z.infer<typeof nodeSchema>;
 
-/** Matches the kubelet's message for a missing CNI network. Older kubelets use the second form. */
+/**
+ * Matches the kubelet's message for a missing CNI network. The second alternative is the wording of
+ * older kubelets.
+ */
 const NO_NETWORK = /NetworkPluginNotReady|network plugin is not ready/;
 const OS_LABEL = 'kubernetes.io/os';
 /**
@@ -47,8 +50,8 @@ interface KnownNode {
 }
 
 /**
- * Other fields of a Node object. Watch events that change only these fields don't trigger
- * `changed`, because kubelets update their status frequently.
+ * Status details from a Node object. A watch event that changes only these fields does not trigger
+ * the `changed` callback, because kubelets update their status frequently.
  */
 export interface NodeState {
   /** The IP families of the node's addresses, which its pods also use. Empty if unknown. */
@@ -116,25 +119,26 @@ export class NodeList implements ReflectorSink {
   }
 
   /** Returns the addresses of the other nodes' routers. IPv6 addresses are enclosed in brackets. */
-  peers(ownName: string): readonly string[] {
-    return this.#others(ownName)
+  peers(localNodeName: string): readonly string[] {
+    return this.#others(localNodeName)
       .flatMap(({ address }) => address ?? [])
       .map((ip) => (isIpv6(ip) ? `[${ip}]` : ip))
       .sort();
   }
 
   /** Returns the names of the nodes that have no address which this node can dial. */
-  unreachable(ownName: string): readonly string[] {
-    const others = this.#others(ownName).filter(({ address }) => address === null);
+  unreachable(localNodeName: string): readonly string[] {
+    const others = this.#others(localNodeName).filter(({ address }) => address === null);
     return others.map(({ name }) => name).sort();
   }
 
   /**
-   * Returns the number of nodes that run a router, including this one. Unreachable nodes count too;
-   * otherwise each side would assume that it is alone.
+   * Returns the number of nodes that run a router, including this node. Unreachable nodes are
+   * counted too. Otherwise, nodes that cannot reach each other would each assume that they are the
+   * only node.
    */
-  routerCount(ownName: string): number {
-    return this.#others(ownName).length + 1;
+  routerCount(localNodeName: string): number {
+    return this.#others(localNodeName).length + 1;
   }
 
   /**
@@ -142,12 +146,14 @@ export class NodeList implements ReflectorSink {
    * node also has are skipped. For example, kubelets in VirtualBox may all report the same NAT
    * address.
    */
-  #others(ownName: string): { readonly name: string; readonly address: Ip | null }[] {
-    const own = this.#nodes.get(ownName)?.addresses ?? [];
-    const families = new Set(own.length === 0 ? FAMILIES : own.map(ipFamily));
+  #others(localNodeName: string): { readonly name: string; readonly address: Ip | null }[] {
+    const localAddresses = this.#nodes.get(localNodeName)?.addresses ?? [];
+    const families = new Set(localAddresses.length === 0 ? FAMILIES : localAddresses.map(ipFamily));
     return [...this.#nodes].flatMap(([name, { addresses, hasRouter }]) => {
-      if (name === ownName || !hasRouter) return [];
-      const address = addresses.find((ip) => families.has(ipFamily(ip)) && !own.includes(ip));
+      if (name === localNodeName || !hasRouter) return [];
+      const address = addresses.find(
+        (ip) => families.has(ipFamily(ip)) && !localAddresses.includes(ip),
+      );
       return [{ name, address: address ?? null }];
     });
   }
@@ -177,8 +183,8 @@ export class NodeList implements ReflectorSink {
   }
 
   /**
-   * Stores a node, and returns whether it is new or its addresses or router eligibility have
-   * changed.
+   * Stores a node. Returns true if the node is new, if its addresses have changed, or if it has
+   * become able or unable to run a router.
    */
   #upsert(object: unknown): boolean {
     const parsed = nodeSchema.safeParse(object);
@@ -219,12 +225,12 @@ function parseNodeState({
   const conditions = status?.conditions ?? [];
   const findTrueCondition = (wanted: string) =>
     conditions.find(({ type, status }) => type === wanted && status === 'True');
-  const denial = findTrueCondition('NetworkUnavailable');
+  const networkUnavailable = findTrueCondition('NetworkUnavailable');
   const kubelet = conditions.find(({ type }) => type === 'Ready')?.message ?? '';
   return {
     isReady: findTrueCondition('Ready') !== undefined,
-    networkUnavailableReason: denial
-      ? [denial.reason, denial.message].filter(Boolean).join(': ')
+    networkUnavailableReason: networkUnavailable
+      ? [networkUnavailable.reason, networkUnavailable.message].filter(Boolean).join(': ')
       : null,
     runtimeError: NO_NETWORK.test(kubelet) ? kubelet : null,
     bridgeAddress: metadata.annotations?.[BRIDGE_ADDRESS_ANNOTATION] ?? null,

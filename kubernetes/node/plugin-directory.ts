@@ -107,8 +107,9 @@ export class CniPluginDirectory {
   }
 
   /**
-   * Installs the reference CNI plugins that the runtime and our configuration need, because some
-   * distributions don't ship them. Plugins that the host already has are not replaced.
+   * Installs the reference CNI plugins that the container runtime and Weave Net's CNI configuration
+   * need. Some distributions don't ship these plugins. Plugins that the host already has are not
+   * replaced.
    */
   async #installReferencePlugins(): Promise<void> {
     const source = join(dirname(this.#pluginPath), 'reference');

@@ -1,4 +1,4 @@
-/** Keeps the mesh password in sync between the cluster's Secret and this node's router. */
+/** Keeps the network password in sync between the cluster's Secret and this node's router. */
 
 import { existsSync, readFileSync } from 'node:fs';
 import { connect } from 'node:net';
@@ -16,9 +16,9 @@ import { loadOrGeneratePassword, maintainPasswordSecret } from './mesh-password.
 import type { RouterMembers } from './router-interface.js';
 
 /**
- * A copy of the password in the pod's memory-backed volume. The first pods of a cluster start
- * before the Secret is filled, so they have no password in their environment. The copy lets them
- * restart while the API server is down.
+ * The path of a cached copy of the network password, in the pod's memory-backed volume. The first
+ * pods of a cluster start before the Secret is filled, so they have no password in their
+ * environment. The cached copy lets them restart while the API server is down.
  */
 const CACHE_PATH = '/run/ready/password';
 const RETRY_MS = 2_000;
@@ -39,7 +39,7 @@ export interface PasswordContext {
 }
 
 /**
- * Returns the mesh password, retrying until the API server provides it. An empty string disables
+ * Returns the network password, retrying until the API server provides it. An empty string disables
  * encryption.
  * @param wasReady Whether this pod's router was ready before, in which case its cached password is
  *   reused.
@@ -74,14 +74,14 @@ export async function waitForMeshPassword(
         generate: () => Buffer.from(systemRandom.bytes(32)).toString('base64url'),
       });
       if (source === 'none') {
-        log.warn('this cluster has no mesh password; see docs/migration.md to set one');
-      } else log.info('using the mesh password from the Secret', { source });
+        log.warn('this cluster has no network password; see docs/migration.md to set one');
+      } else log.info('using the network password from the Secret', { source });
       // Caching is best-effort. Without the file, the next start reads the Secret again.
       await replaceFile(CACHE_PATH, Buffer.from(password), 0o600).catch(() => {});
       return password;
     } catch (error) {
       const fields = { code: errorCode(error), error: errorText(error) };
-      if (fields.error !== last) log.warn('waiting for the mesh password', fields);
+      if (fields.error !== last) log.warn('waiting for the network password', fields);
       last = fields.error;
     }
   }

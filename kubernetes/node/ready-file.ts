@@ -18,7 +18,10 @@ import { dirname } from 'node:path';
 const PATH = '/run/ready/weave';
 const READY = 'ok';
 const STANDBY = 'standby';
-/** How long the file's contents stay valid. This spans several write intervals. */
+/**
+ * How long the readiness file stays valid after it is written, in seconds. This is several times
+ * the interval between writes.
+ */
 const VALID_S = 20;
 
 export const READY_INTERVAL_MS = 5_000;
@@ -56,8 +59,9 @@ export class ReadyFile {
   }
 
   /**
-   * Marks the pod as on standby without changing its readiness. The controller would delete an
-   * unready pod, leaving no fallback if the new pod fails.
+   * Marks the pod as on standby without changing its readiness. The DaemonSet controller would
+   * delete an unready pod, and the node would then have no router to fall back on if the new pod
+   * failed.
    */
   standBy(): void {
     this.#isStandby = true;

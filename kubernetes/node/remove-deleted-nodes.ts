@@ -33,8 +33,8 @@ export class DeletedNodes {
   /** The local peer name. */
   readonly #self: string;
   /**
-   * Deleted nodes by peer name. They are kept here because the cluster record drops them. BOUNDED
-   * by the number of mesh members.
+   * Deleted nodes by peer name. They are tracked here because their entries are removed from the
+   * cluster record. BOUNDED by the number of mesh members.
    */
   readonly #gone = new Map<string, { readonly node: string; readonly sinceMs: number }>();
   #lastMs = Number.NEGATIVE_INFINITY;
@@ -44,8 +44,8 @@ export class DeletedNodes {
   }
 
   /**
-   * Returns the members that this node should remove now. Only the Ready node with the lowest peer
-   * name removes any.
+   * Returns the peers of deleted nodes that this node should now remove from the mesh. The result
+   * is empty unless this node has the lowest peer name of all Ready nodes.
    */
   due(
     { record, nodes, isReady, isMember }: ClusterView,

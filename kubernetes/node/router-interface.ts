@@ -29,7 +29,7 @@ export interface NodeRouter {
   readonly reporter: {
     report(): Promise<Report>;
     /**
-     * Health probes. `ready` returns the result of `/readyz`, and `serves` ignores problems that
+     * Health probes. `ready` returns the result of `/readyz`. `checkLocal` ignores problems that
      * other hosts can cause.
      */
     readonly health: { ready(): Promise<ProbeResult>; checkLocal(): ProbeResult };
@@ -44,7 +44,10 @@ interface ProbeResult {
 }
 
 export interface RouterPeers {
-  /** Adds or replaces the connection targets. Returns an error message for each invalid one. */
+  /**
+   * Adds or replaces the peer addresses that the router dials. Returns an error message for each
+   * invalid address.
+   */
   connect(peers: readonly string[], replace: boolean): Promise<readonly string[]>;
   /** Takes over the address ranges of a peer that has been permanently removed. */
   removePeer(peer: string, options: PeerRemovalOptions): Promise<{ readonly addresses: number }>;

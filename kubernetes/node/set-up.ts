@@ -56,12 +56,15 @@ export interface NodeSetupDeps {
 }
 
 const FIRST_WAIT_MS = 250;
-/** Maximum retry delay. It limits a failing node to two API server requests per minute. */
+/**
+ * Maximum retry delay for a failed setup step. It limits a node whose setup keeps failing to two
+ * API server requests per minute.
+ */
 const MAX_WAIT_MS = 30_000;
 const CONDITION_WAIT_MS = 500;
 /**
- * How many times to check for this node's entry in the cluster record. Setup then continues,
- * because the node can work without the API server.
+ * Maximum number of times to check for this node's entry in the cluster record. After that, setup
+ * continues without the entry, because the node can work without the API server.
  */
 const REGISTRATION_ATTEMPTS = 60;
 
@@ -71,7 +74,7 @@ export async function setUpNode(
   deps: NodeSetupDeps,
 ): Promise<readonly string[]> {
   const { router, host, cluster, log } = deps;
-  await untilMember(deps);
+  await waitUntilSafeToAllocate(deps);
   const exposed = await retryStep('give the bridge an address', deps, () =>
     router.expose(options.exposeCidr),
   );
@@ -98,7 +101,7 @@ export async function setUpSecondNetwork(
     readonly cluster: Pick<NodeSetupDeps['cluster'], 'notListed' | 'clash'>;
   },
 ): Promise<void> {
-  await untilMember(deps);
+  await waitUntilSafeToAllocate(deps);
   deps.log.info('the second network is ready for pods');
 }
 
@@ -114,12 +117,15 @@ export function explainMissingQuorum(ipam: ReportIpam | null): string | null {
 }
 
 /** Waits until it is safe for the router to allocate addresses to pods. */
-async function untilMember(deps: Parameters<typeof setUpSecondNetwork>[0]): Promise<void> {
+async function waitUntilSafeToAllocate(
+  deps: Parameters<typeof setUpSecondNetwork>[0],
+): Promise<void> {
   const { router, cluster } = deps;
   await waitForCondition('the router is ready', deps, () => router.notReadyReason());
-  // If a node is not in the record, its addresses cannot be reclaimed when it is deleted.
+  // Wait for this node's entry in the cluster record. Without it, the node's addresses could not be
+  // reclaimed after the node is deleted.
   await waitForCondition(
-    'this node is in the cluster record',
+    'this node is listed in the weave-net ConfigMap',
     deps,
     async () => cluster.notListed(),
     {

@@ -25,8 +25,8 @@ export class StaleStateCheck {
   readonly #nodeName: string;
   readonly #deps: StaleStateCheckDeps;
   /**
-   * The cluster ID from the stored state, kept if the API server could not confirm it in time. Null
-   * otherwise.
+   * The cluster ID from the stored state, if the API server did not respond in time to verify it.
+   * Null otherwise.
    */
   #unverifiedCluster: string | null = null;
 
@@ -62,14 +62,17 @@ export class StaleStateCheck {
       // Remove the bridge address too, because another node may have allocated it to a pod.
       host.clearBridge();
       await host.deleteState();
-      log.warn('this node was removed from the cluster; starting with new addresses');
+      log.warn('this node was removed from the cluster; discarding its old IP address allocations');
     } catch (error) {
       const fields = { error: errorText(error) };
       log.warn('failed to check whether this node was removed from the cluster', fields);
     }
   }
 
-  /** Stores this node's registration in the cluster record. `record` is the record's UID. */
+  /**
+   * Saves this node's registration to disk. `record` is the UID of the ConfigMap that stores the
+   * cluster record.
+   */
   async saveRegistration(peer: string, record: string): Promise<void> {
     const { api } = this.#deps;
     const host = await this.#deps.host;
@@ -106,7 +109,8 @@ export class StaleStateCheck {
     const listed = await host.loadRegistration();
     if (listed === null) return false;
     const stored = await api.readRecord();
-    // A recreated record fills up gradually, so a missing entry in it proves nothing.
+    // If the cluster record's ConfigMap was recreated, nodes add their entries to it gradually. A
+    // missing entry then does not mean that this node was removed.
     if (stored === null || listed.record !== stored.uid) return false;
     const { peers } = decodeClusterRecord(stored.annotations);
     return !peers.some(({ peer }) => peer === listed.peer);

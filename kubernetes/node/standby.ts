@@ -7,9 +7,15 @@
 /** The observed state of the router that took over. `ended` means that no router is running. */
 export type SuccessorState = 'ended' | 'silent' | 'not-ready' | 'ready';
 
-/** How long the new router may be absent. This is longer than a restart after a crash. */
+/**
+ * How long the new router may be stopped before this pod restarts its router. The timeout allows
+ * enough time for a restart after a crash.
+ */
 const ABSENT_TIMEOUT_MS = 2_000;
-/** How long the new router may be unresponsive, since it may just be busy. */
+/**
+ * How long the new router may be unresponsive before this pod restarts its router. The timeout is
+ * generous, because the new router may just be busy.
+ */
 const UNRESPONSIVE_TIMEOUT_MS = 15_000;
 /**
  * How long the new router may take to become ready. This allows for slow connections in a busy
@@ -19,15 +25,16 @@ const READY_TIMEOUT_MS = 60_000;
 
 export class Standby {
   /**
-   * The time of the first unanswered probe in the current run, or null if the router is responding.
-   * Measuring from the last response would be wrong if this container was paused in between.
+   * The time at which the new router stopped answering probes, or null if it is responding. This is
+   * the time of the first unanswered probe. The time of the last response would be misleading if
+   * this container had been paused since then.
    */
   #silentSinceMs: number | null;
   #endedSinceMs: number | null = null;
   readonly #readyByMs: number;
   /**
-   * Whether the readiness deadline no longer applies, so that the new router only has to keep
-   * responding.
+   * Whether the new router is exempt from the readiness deadline. If so, it only has to keep
+   * responding to probes.
    */
   #wasReady: boolean;
 
@@ -52,13 +59,13 @@ export class Standby {
     this.#silentSinceMs = state === 'silent' ? (this.#silentSinceMs ?? nowMs) : null;
     if (state === 'ready') this.#wasReady = true;
     if (nowMs - (this.#endedSinceMs ?? nowMs) >= ABSENT_TIMEOUT_MS)
-      return 'the other router has exited';
+      return 'the replacement router has exited';
     const silentMs = nowMs - (this.#silentSinceMs ?? nowMs);
-    if (silentMs >= UNRESPONSIVE_TIMEOUT_MS) return 'the other router is not responding';
+    if (silentMs >= UNRESPONSIVE_TIMEOUT_MS) return 'the replacement router is not responding';
     // Once the new router has been ready, ignore later readiness failures, because they would
     // affect this router too.
     if (!this.#wasReady && nowMs >= this.#readyByMs) {
-      return 'the other router has not become ready since it took over';
+      return 'the replacement router has not become ready since the handover';
     }
     return null;
   }

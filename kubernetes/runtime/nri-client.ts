@@ -17,8 +17,8 @@ export interface NriListener {
   handlePods(pods: readonly Sandbox[]): void;
   /**
    * Called when a pod sandbox starts, and again before each of its containers is created. The
-   * runtime waits for the result. A rejection fails the container's creation, which the kubelet
-   * retries.
+   * runtime waits for the returned promise. If the promise rejects, creating the container fails
+   * and the kubelet retries.
    */
   handleRun(pod: Sandbox): Promise<void>;
   handleStop(pod: Sandbox): void;
@@ -41,7 +41,7 @@ export class NriClient {
   /** The name and version of the connected runtime, or null while disconnected. */
   runtime: string | null = null;
   /** A human-readable reason why the client is disconnected. */
-  disconnectReason = 'not connected yet';
+  disconnectReason = 'not connected to the container runtime yet';
 
   constructor(options: NriClientOptions, env: Pick<Env, 'clock' | 'log'>, listener: NriListener) {
     this.#options = options;

@@ -34,18 +34,19 @@ const FROM_RUNTIME = 1;
 const FROM_PLUGIN = 2;
 const REGISTRATION = 1;
 /**
- * The plugin index. It is high so that this plugin runs after the others have made their changes.
+ * The NRI plugin index, which determines the order in which plugins are called. A high index makes
+ * this plugin run after other plugins have made their changes.
  */
 const INDEX = '90';
-/** Registration timeout, which matches the runtime's own. */
+/** Timeout for registering the plugin. The container runtime uses the same value. */
 const REGISTRATION_MS = 5_000;
 /** Timeout for receiving the pod list. The runtime sends it only when no pod is being started. */
 const SYNCHRONIZATION_MS = 60_000;
 /** The request timeout to assume if the runtime does not specify one. */
 const DEFAULT_TIMEOUT_MS = 2_000;
 /**
- * The fraction of the runtime's timeout that we use. The rest is a margin for delivering the
- * response on a busy node.
+ * The fraction of the runtime's request timeout within which this plugin responds. The remainder is
+ * a margin for delivering the response on a busy node.
  */
 const TIMEOUT_FRACTION = 0.7;
 /** Maximum number of unanswered calls. The runtime normally sends one event at a time. */
@@ -112,7 +113,7 @@ export class NriSession {
 
   handleTimeout(nowMs: number): void {
     if (this.#readyByMs !== null && nowMs >= this.#readyByMs) {
-      this.#close('timed out waiting for the runtime');
+      this.#close('timed out waiting for the container runtime to complete the NRI handshake');
     }
     for (const [call, { untilMs }] of this.#open) {
       if (untilMs <= nowMs)

@@ -45,7 +45,10 @@ export class TtrpcReader {
   readonly #frames = new RecordSplitter(FRAME_HEADER_BYTES, MAX_FRAME_BYTES, (header) =>
     new ByteReader(header, 4).u32be(),
   );
-  /** A message splitter for each stream ID. BOUNDED by the constructor's `streams`. */
+  /**
+   * A message splitter for each stream ID. BOUNDED by the number of stream IDs passed to the
+   * constructor.
+   */
   readonly #messages: ReadonlyMap<number, RecordSplitter>;
 
   /** Creates a reader for the given stream IDs. Frames on other streams are ignored. */

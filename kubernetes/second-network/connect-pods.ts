@@ -42,7 +42,7 @@ export class PodConnector {
 
   /**
    * Attaches a pod unless it is already attached, and returns its interfaces on the second network.
-   * @throws {CniError} With a message for the pod's owner.
+   * @throws {CniError} If the pod cannot be attached. The message is shown to the pod's owner.
    */
   connect(
     sandbox: Sandbox,

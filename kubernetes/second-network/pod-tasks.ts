@@ -15,9 +15,12 @@ import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annota
 
 const FIRST_RETRY_MS = 1_000;
 const MAX_RETRY_MS = 30_000;
-/** How long to wait for our own status update to appear in the watch before writing it again. */
+/**
+ * How long to wait for a pod status update to appear in the API server watch before writing the
+ * update again.
+ */
 const WATCH_LAG_MS = 10_000;
-const LOST = "the pod's interface on the second network is gone";
+const LOST = "the pod's interface on the second network no longer exists";
 
 /**
  * An interface and its owning pod, which is identified by its runtime UID or by `NAMESPACE/NAME`.
@@ -63,36 +66,40 @@ export class PodReconciler {
     for (const known of [this.#failures, this.#written]) {
       for (const uid of known.keys()) if (!currentUids.has(uid)) known.delete(uid);
     }
-    // Without port security, an interface's pod may be unknown. In that case, don't report any
-    // interface as lost.
+    // When port security is disabled, the pod that owns an interface may be unknown. In that case,
+    // don't report that any pod has lost its interface.
     const isCertain = ownedInterfaces.every(({ pod }) => pod !== '');
     const connect: PodTasks['connect'][number][] = [];
-    const tell: PodTasks['statusUpdates'][number][] = [];
+    const statusUpdates: PodTasks['statusUpdates'][number][] = [];
     const connected: ConnectedNodePod[] = [];
     let waiting = 0;
     for (const pod of pods) {
       if (pod.isTerminating) continue;
       const names = [pod.runtimeUid, `${pod.namespace}/${pod.name}`];
-      const own = ownedInterfaces.filter((one) => names.includes(one.pod));
-      const [wish, fault] = own.length > 0 ? [null, null] : validateRequest(pod);
-      if (own.length > 0) {
+      const podInterfaces = ownedInterfaces.filter((one) => names.includes(one.pod));
+      const [wish, fault] = podInterfaces.length > 0 ? [null, null] : validateRequest(pod);
+      if (podInterfaces.length > 0) {
         this.#failures.delete(pod.uid);
-        connected.push({ pod, interfaces: own });
+        connected.push({ pod, interfaces: podInterfaces });
       }
       if (wish !== null || fault !== null) waiting += 1;
       const failure = this.#failures.get(pod.uid);
       if (wish !== null && nowMs >= (failure?.untilMs ?? 0)) connect.push({ pod, wish });
       const isLost = isCertain && wish === null && pod.condition?.status === 'True';
-      const why = fault ?? (isLost ? LOST : (failure?.fault ?? null));
+      const failureReason = fault ?? (isLost ? LOST : (failure?.fault ?? null));
       const condition =
-        own.length > 0 ? connectedCondition(own) : why && notConnectedCondition(why);
-      if (condition && this.#needsUpdate(pod, condition, nowMs)) tell.push({ pod, condition });
+        podInterfaces.length > 0
+          ? connectedCondition(podInterfaces)
+          : failureReason && notConnectedCondition(failureReason);
+      if (condition && this.#needsUpdate(pod, condition, nowMs))
+        statusUpdates.push({ pod, condition });
     }
-    return { connected, waiting, connect, statusUpdates: tell };
+    return { connected, waiting, connect, statusUpdates };
   }
 
   /**
-   * Records a failed attach and backs off. Returns whether the error differs from the previous one.
+   * Records a failure to attach a pod, and increases the pod's retry delay. Returns whether the
+   * error differs from the pod's previous error.
    */
   handleFailure(uid: string, fault: string, nowMs: number): boolean {
     const before = this.#failures.get(uid);

@@ -38,8 +38,8 @@ import { SliceWriter } from './slice-writer.js';
 
 const RECONCILE_INTERVAL_MS = 500;
 /**
- * Reconciliation interval when nothing has changed, or after a failure. It catches interfaces that
- * other software removed.
+ * The reconciliation interval when nothing has changed or the last attempt failed. Periodic
+ * reconciliation detects pod interfaces that other software has removed.
  */
 const IDLE_INTERVAL_MS = 5_000;
 const SWEEP_INTERVAL_MS = 20_000;
@@ -75,11 +75,14 @@ export class SecondNetwork implements NriListener {
   #connector: PodConnector | null = null;
   /** The UIDs of the pods that are being attached. BOUNDED by the number of pods on the node. */
   readonly #connecting = new Set<string>();
-  /** Sends Kubernetes events one at a time, because a hundred pods may be attached at once. */
+  /**
+   * A queue that sends Kubernetes events one at a time, because a hundred pods may be attached
+   * concurrently.
+   */
   readonly #events = new SerialQueue();
   /**
-   * Callbacks that resume the pods which are waiting for the router. BOUNDED by the number of pods
-   * that start before it is ready.
+   * Callbacks that resume attaching pods once the router is ready. BOUNDED by the number of pods
+   * that start before then.
    */
   #waiting: (() => void)[] = [];
   #reconcileAtMs = Number.NEGATIVE_INFINITY;
@@ -130,7 +133,7 @@ export class SecondNetwork implements NriListener {
     this.#cni = cni;
     this.#names = names === null ? null : new PodNames(names);
     this.#connector = new PodConnector(cni);
-    for (const go of this.#waiting.splice(0)) go();
+    for (const resume of this.#waiting.splice(0)) resume();
     this.#scheduleReconcile();
     scheduler.every(RECONCILE_INTERVAL_MS, 'reconcile pod interfaces', () => this.#reconcile());
     scheduler.every(SWEEP_INTERVAL_MS, 'release leaked pod addresses', () => this.#sweep());
@@ -298,8 +301,8 @@ export class SecondNetwork implements NriListener {
   }
 
   /**
-   * Records a Kubernetes event for a pod. A failure is only logged, because the pod's status is
-   * authoritative and is retried.
+   * Records a Kubernetes event for a pod. A failure is logged but not retried, because the pod's
+   * status carries the same information.
    */
   #recordEvent(pod: NodePod, type: 'Normal' | 'Warning', reason: string, text: string): void {
     const add = (): Promise<void> => this.#api.addEvent(pod, type, reason, text);
@@ -310,8 +313,8 @@ export class SecondNetwork implements NriListener {
   }
 
   /**
-   * Releases leaked addresses. Multus and container runtimes sometimes fail to report that a pod
-   * has gone.
+   * Releases the addresses of pods that no longer exist. Multus and container runtimes sometimes
+   * fail to report that a pod was deleted.
    */
   async #sweep(): Promise<void> {
     const cni = this.#cni;

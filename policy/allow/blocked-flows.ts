@@ -16,15 +16,15 @@ export class BlockedFlows {
   /** Packet counts by flow description, least recently seen first. BOUNDED by MAX_LINES. */
   readonly #lines = new Map<string, { readonly packets: number; readonly atMs: number }>();
 
-  handlePacket(payload: Buffer, prefix: string, groups: RuleEvaluator, nowMs: number): void {
+  handlePacket(payload: Buffer, prefix: string, evaluator: RuleEvaluator, nowMs: number): void {
     const flow = parseFlow(payload);
     if (flow === null || isProbe(payload) || (!flow.opens && prefix !== SPOOFED_LOG_PREFIX)) return;
     const { source, destination, protocol, destinationPort: port } = flow;
     if (toUnicastIp(destination) === null) return;
-    const from = groups.displayName(source);
+    const from = evaluator.displayName(source);
     const sender = prefix === SPOOFED_LOG_PREFIX ? `spoofed source ${from}` : from;
     const service = `${protocol.toLowerCase()}${port === 0 ? '' : `/${port}`}`;
-    const text = `${sender} -> ${groups.displayName(destination)} ${service}`;
+    const text = `${sender} -> ${evaluator.displayName(destination)} ${service}`;
     const packets = (this.#lines.get(text)?.packets ?? 0) + 1;
     this.#lines.delete(text);
     this.#lines.set(text, { packets, atMs: nowMs });

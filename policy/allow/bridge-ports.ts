@@ -12,8 +12,8 @@ import { isSelfAssignedName, type RuleEvaluator } from './rule-evaluator.js';
 import type { AllowBridgeState, BridgePort } from './rule-tables.js';
 
 /**
- * How long a new port stays closed while waiting for its workload's names. After that, the workload
- * is assumed to have none.
+ * How long a new bridge port stays blocked while its workload's DNS names are being registered.
+ * After this timeout, the workload is assumed to have no names.
  */
 const NAME_TIMEOUT_MS = 30_000;
 
@@ -25,43 +25,46 @@ export interface BridgePortSources {
   readonly addressesOf: (id: string, port: string) => readonly Ip[];
   readonly machines: readonly AttachmentView[];
   readonly portOf: (mac: string) => number | null;
-  /** Returns the names that the name table has for a VM. */
+  /** Returns the DNS names that are registered for the VM with the given MAC address. */
   readonly namesOf: (mac: string) => readonly string[];
   readonly isLocal: (origin: number) => boolean;
 }
 
 export class BridgePorts {
   /**
-   * The time at which each port was first seen, by ifindex, or -Infinity once its names are known.
-   * BOUNDED by the number of ports.
+   * The time at which each bridge port was first seen, keyed by ifindex. The value is -Infinity
+   * once the workload's DNS names are known. BOUNDED by the number of ports.
    */
   #seenMs: Map<number, number>;
   /**
-   * The port of each VM NIC, by MAC address. A MAC stays bound to its first port, because another
-   * VM could spoof it. BOUNDED by the number of VMs.
+   * The bridge port of each VM NIC, keyed by MAC address. A MAC address stays bound to the first
+   * port on which it was seen, because another VM could spoof it. BOUNDED by the number of VMs.
    */
   #nicPorts = new Map<string, number | undefined>();
 
   /**
-   * Creates a tracker. The ports in `present` predate the rules, so they don't have to wait for
-   * names.
+   * Creates a bridge port tracker. The ports in `present` already exist, so they are not blocked
+   * while waiting for DNS names.
    */
   constructor(present: readonly LinkState[]) {
     this.#seenMs = new Map(present.map(({ index }) => [index, -Infinity]));
   }
 
-  /** Records that a workload's names have been registered, so that its ports can be opened. */
+  /**
+   * Records that a workload's DNS names have been registered, so that its bridge ports can be
+   * unblocked.
+   */
   handleNamed(
     id: string,
     { links, workloadIds: holders }: Pick<BridgePortSources, 'links' | 'workloadIds'>,
   ): void {
-    const own = links.filter((link) => workloadId(link, holders) === id);
-    for (const { index } of own) this.#seenMs.set(index, -Infinity);
+    const workloadLinks = links.filter((link) => workloadId(link, holders) === id);
+    for (const { index } of workloadLinks) this.#seenMs.set(index, -Infinity);
   }
 
   identifyPorts(
     sources: BridgePortSources,
-    groups: RuleEvaluator,
+    evaluator: RuleEvaluator,
     nowMs: number,
   ): Pick<AllowBridgeState, 'ports' | 'machines'> {
     const { links, workloadIds: holders, addressesOf } = sources;
@@ -70,8 +73,8 @@ export class BridgePorts {
       .filter(({ name }) => isWorkloadPort(name))
       .map((link): BridgePort => {
         const { index, name, alias } = link;
-        // A CNI attachment registers no names, and its addresses are known before its port is up,
-        // so it need not wait.
+        // A CNI attachment can be unblocked as soon as its port is up. It registers no DNS names,
+        // and its addresses are already known by then.
         const isNamed =
           (alias.startsWith(ATTACHMENT_PREFIX) && link.up) ||
           nowMs - (this.#seenMs.get(index) ?? nowMs) > NAME_TIMEOUT_MS;
@@ -79,16 +82,16 @@ export class BridgePorts {
         return { index, kind: isNamed ? 'workload' : 'new', addresses, labels: [] };
       });
     const foreign = links.filter(({ name }) => !isWeavePort(name));
-    const machines = this.#machines(sources, foreign, groups);
+    const machines = this.#machines(sources, foreign, evaluator);
     const others = foreign.map(({ index }): BridgePort => {
-      const behind = machines.filter(({ port }) => port === index);
-      const addresses = behind.flatMap((one) => one.addresses);
-      return { index, kind: 'foreign', addresses, labels: behind.flatMap((one) => one.labels) };
+      const portVms = machines.filter(({ port }) => port === index);
+      const addresses = portVms.flatMap((one) => one.addresses);
+      return { index, kind: 'foreign', addresses, labels: portVms.flatMap((one) => one.labels) };
     });
     return { ports: [...workloads, ...others], machines };
   }
 
-  #machines(sources: BridgePortSources, foreign: readonly LinkState[], groups: RuleEvaluator) {
+  #machines(sources: BridgePortSources, foreign: readonly LinkState[], evaluator: RuleEvaluator) {
     const { machines, namesOf, isLocal } = sources;
     if (machines.length === 0) return [];
     const portOf = (nicMac: string): number | undefined =>
@@ -96,11 +99,12 @@ export class BridgePorts {
         foreign.some(({ index }) => index === at),
       );
     this.#nicPorts = new Map(machines.map(({ mac }) => [mac, portOf(mac)]));
-    // A VM can use any address, so ignore those that belong to a rule's source on another host.
-    const remoteSources = groups.rules
-      .flatMap(({ from }) => groups.entriesOf(from))
+    // A VM can claim any address. Ignore a claimed address if it belongs to a workload on another
+    // host that is the source of an allow rule.
+    const remoteSources = evaluator.rules
+      .flatMap(({ from }) => evaluator.entriesOf(from))
       .filter((entry) => !isSelfAssignedName(entry) && !isLocal(entry.origin));
-    const taken = new Set(groups.addressesOf(remoteSources));
+    const taken = new Set(evaluator.addressesOf(remoteSources));
     return machines.map(({ mac, target, cidrs }) => ({
       port: this.#nicPorts.get(mac),
       labels: [target, ...namesOf(mac)],
@@ -110,8 +114,8 @@ export class BridgePorts {
 }
 
 /**
- * Returns the ID of the workload behind a port. The registry records only one port per container,
- * so fall back to the link alias for containers on several Docker networks.
+ * Returns the ID of the workload behind a bridge port. The workload registry records only one port
+ * per container, so the link alias is used for a container's additional Docker networks.
  */
 const workloadId = (
   { name, alias }: LinkState,

@@ -19,9 +19,9 @@ export interface AllowRulesConfig {
 }
 
 /**
- * The `weave allow` feature, which starts in two phases. `start` closes the protected ports before
- * any frame is forwarded, and `connect` opens them once the name service and the mesh are
- * available.
+ * The `weave allow` feature, which starts in two phases. `start` blocks the bridge ports before any
+ * frame is forwarded. `connect` unblocks them, subject to the rules, once the name service and the
+ * mesh are available.
  */
 export interface AllowRules extends Feature, Pick<RuleService, 'start' | 'connect' | 'admit'> {
   stop(): Promise<void>;

@@ -34,7 +34,10 @@ import { type BridgePort, compileAllowTables, RULE_TABLES } from './rule-tables.
 
 /** Debounce delay for recompiling, because the names of many workloads often change together. */
 const DEBOUNCE_MS = 10;
-/** The number of checks without a detected change after which the tables are recompiled anyway. */
+/**
+ * The tables are recompiled after this many consecutive checks, even if no check has detected a
+ * change.
+ */
 const MAX_IDLE_CHECKS = 10;
 
 export interface EnforcerOptions {
@@ -61,13 +64,16 @@ export class RuleEnforcer {
   readonly refusals = new BlockedFlows();
   readonly #options: EnforcerOptions;
   readonly #deps: EnforcerDeps;
-  readonly #ruleKeeper: ManagedTables<readonly NftTableSpec[]>;
+  readonly #managedTables: ManagedTables<readonly NftTableSpec[]>;
   readonly #netfilter: BridgeNetfilter;
   readonly #ports: BridgePorts;
   readonly #drops: DropWatch;
-  readonly #inherited: ConntrackFlusher;
+  readonly #conntrackFlusher: ConntrackFlusher;
   #rules: readonly AllowRule[];
-  /** Null while the router is starting, during which all ports stay closed. */
+  /**
+   * The sources of workload and host identities. Null while the router is starting, in which case
+   * all bridge ports stay blocked.
+   */
   #identities: LocalIdentities | null = null;
   #lastPorts: readonly BridgePort[] = [];
   #lastSnapshot = '';
@@ -80,18 +86,18 @@ export class RuleEnforcer {
     this.#deps = deps;
     this.#rules = rules;
     this.#ports = new BridgePorts(this.#links());
-    this.#inherited = new ConntrackFlusher(env);
+    this.#conntrackFlusher = new ConntrackFlusher(env);
     this.#netfilter = new BridgeNetfilter(options.bridge, hostDeps);
     this.#netfilter.check();
     this.#drops = new DropWatch(LOG_GROUP, PACKET_COPY_BYTES, {
       env,
       onPacket: ({ payload, prefix }) =>
-        this.refusals.handlePacket(payload, prefix, this.#groups(), clock.nowMs()),
+        this.refusals.handlePacket(payload, prefix, this.#createEvaluator(), clock.nowMs()),
       onLost: () => {},
     });
     this.#drops.poll();
     const compile = (): readonly NftTableSpec[] => this.#compile();
-    this.#ruleKeeper = host.filter.keep({
+    this.#managedTables = host.filter.keep({
       tables: RULE_TABLES,
       gatherMs: DEBOUNCE_MS,
       rules: {
@@ -106,17 +112,17 @@ export class RuleEnforcer {
           log.warn('reapplied nftables rules that other software had changed', { sinceMs }),
       },
     });
-    this.#ruleKeeper.start();
+    this.#managedTables.start();
   }
 
   /** The reason why the rules are not fully enforced on this host, or null if they are. */
   get fault(): string | null {
-    const { lastError: fault } = this.#ruleKeeper;
+    const { lastError: fault } = this.#managedTables;
     if (fault !== null) return `the kernel rejected the rules: ${errorText(fault)}`;
     const cause = this.#netfilter.problem;
     return (
       cause &&
-      `existing connections are not closed, and targets cannot receive UDP replies from workloads: ${cause}`
+      `existing connections are not closed, and protected workloads cannot receive UDP replies from other workloads: ${cause}`
     );
   }
 
@@ -125,13 +131,13 @@ export class RuleEnforcer {
    * in force.
    */
   enforce(): void {
-    this.#ruleKeeper.handleSynced();
+    this.#managedTables.handleSynced();
   }
 
   update(rules: readonly AllowRule[], identities: LocalIdentities | null): void {
     this.#rules = rules;
     this.#identities = identities;
-    this.#ruleKeeper.handleChange();
+    this.#managedTables.handleChange();
   }
 
   /**
@@ -139,41 +145,42 @@ export class RuleEnforcer {
    * through `fault`.
    */
   async settle(): Promise<void> {
-    await this.#ruleKeeper.settle().catch(() => {});
+    await this.#managedTables.settle().catch(() => {});
   }
 
-  /** Opens a workload's port after its names have been registered. */
+  /** Unblocks a workload's bridge port after its DNS names have been registered. */
   async admit(id: string): Promise<void> {
     const holders = this.#identities?.workloads.ports() ?? new Map();
     this.#ports.handleNamed(id, { links: this.#links(), workloadIds: holders });
-    // Don't wait during startup, because startup itself may be blocked on this call.
-    if (this.#ruleKeeper.phase === 'enforcing') await this.settle();
+    // Don't wait for the rules to be applied during startup. Startup may itself be waiting for this
+    // call, which would deadlock.
+    if (this.#managedTables.phase === 'enforcing') await this.settle();
   }
 
   /** Polls for changes to the bridge ports and the host's identity. Call this twice a second. */
   check(): void {
     this.#drops.poll();
     this.#netfilter.check();
-    const look = JSON.stringify([bridgePorts(this.#options.bridge), this.self(), this.fault]);
+    const snapshot = JSON.stringify([bridgePorts(this.#options.bridge), this.self(), this.fault]);
     const isQuiet = this.#lastPorts.every(({ kind }) => kind === 'workload');
-    if (isQuiet && look === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
-    this.#lastSnapshot = look;
+    if (isQuiet && snapshot === this.#lastSnapshot && ++this.#idleChecks < MAX_IDLE_CHECKS) return;
+    this.#lastSnapshot = snapshot;
     this.#idleChecks = 0;
-    this.#ruleKeeper.handleChange();
+    this.#managedTables.handleChange();
   }
 
   /** Stops updating the tables, but leaves them in the kernel. */
   async stop(): Promise<void> {
-    await this.#ruleKeeper.stop();
+    await this.#managedTables.stop();
     this.#drops.close();
-    this.#inherited.close();
+    this.#conntrackFlusher.close();
   }
 
   self(): RuleSubject | null {
     return this.#identities && localHostSubject(this.#deps, this.#identities);
   }
 
-  #groups(): RuleEvaluator {
+  #createEvaluator(): RuleEvaluator {
     const names = this.#identities?.names ?? { table: new NameTable(), domain: '.' };
     return new RuleEvaluator(this.#rules, names, this.#deps.hostDeps.twins);
   }
@@ -185,7 +192,7 @@ export class RuleEnforcer {
 
   #compile(): readonly NftTableSpec[] {
     const { host, hostDeps, env } = this.#deps;
-    const [groups, identities] = [this.#groups(), this.#identities];
+    const [evaluator, identities] = [this.#createEvaluator(), this.#identities];
     const entriesOf = (id: string) => [...(identities?.names.table.entriesOfContainer(id) ?? [])];
     const pods = new Map(host.portSecurity.ports()?.map((port) => [port.name, port.addresses]));
     const requestedAddresses = (id: string): Ip[] =>
@@ -198,7 +205,7 @@ export class RuleEnforcer {
         workloadIds: identities?.workloads.ports() ?? new Map(),
         addressesOf: (id, port) => [
           ...new Set([
-            ...groups.addressesOf(entriesOf(id)),
+            ...evaluator.addressesOf(entriesOf(id)),
             ...requestedAddresses(id),
             ...(pods.get(port) ?? []),
           ]),
@@ -211,17 +218,19 @@ export class RuleEnforcer {
           ),
         isLocal: (origin) => origin === identities?.names.table.localPeer,
       },
-      groups,
+      evaluator,
       env.clock.nowMs(),
     );
-    // Flush the conntrack entries of removed ports, so that the next workload with the same address
-    // does not inherit them.
+    // Flush the conntrack entries of removed bridge ports, so that the next workload with the same
+    // address does not inherit open connections.
     const present = new Set(found.ports.map(({ index }) => index));
-    const left = this.#lastPorts.flatMap((port) => (present.has(port.index) ? [] : port.addresses));
-    if (left.length > 0) this.#inherited.flush(new Set(left));
+    const removedAddresses = this.#lastPorts.flatMap((port) =>
+      present.has(port.index) ? [] : port.addresses,
+    );
+    if (removedAddresses.length > 0) this.#conntrackFlusher.flush(new Set(removedAddresses));
     this.#lastPorts = found.ports;
     const tracksBridge = this.#netfilter.problem === null;
-    return compileAllowTables(groups, {
+    return compileAllowTables(evaluator, {
       ...this.#options,
       ...found,
       self: this.self(),

@@ -16,7 +16,10 @@ import { type AllowRule, ANY, NOBODY, parseEndpointCidr, shortName } from './rul
 
 /** The identity of a workload, VM or host, for matching against rules. */
 export interface RuleSubject {
-  /** The addresses that the router assigned, as opposed to any that the workload claims. */
+  /**
+   * The IP addresses that the router assigned to the workload, VM or host. Addresses that it merely
+   * claims are not included.
+   */
   readonly addresses: readonly Ip[];
   /** The names that a VM or host has chosen for itself. */
   readonly labels: readonly string[];
@@ -75,8 +78,8 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns the addresses to which root on some host has assigned the name. Names that VMs chose
-   * are excluded.
+   * Returns the addresses that a name resolves to, counting only records that root registered on
+   * some host. Records for names that VMs chose for themselves are ignored.
    */
   trustedAddresses(name: string): ReadonlySet<Ip> {
     const addresses =
@@ -87,23 +90,23 @@ export class RuleEvaluator {
   }
 
   /**
-   * Returns the CIDR in a rule's source or target, together with its derived IPv6 network. The
-   * result is empty for a name.
+   * Returns the CIDR that a rule's source or target specifies, together with its derived IPv6
+   * network. Returns an empty array if the source or target is a name.
    */
-  networksOf(end: string): readonly Cidr[] {
-    const network = parseEndpointCidr(end);
+  networksOf(endpoint: string): readonly Cidr[] {
+    const network = parseEndpointCidr(endpoint);
     return network === null ? [] : this.#derivedIpv6.withDerived([network]);
   }
 
-  has(end: string, address: Ip): boolean {
-    if (end === ANY || end === NOBODY) return end === ANY;
-    if (!end.includes('/')) return this.trustedAddresses(end).has(address);
-    return this.networksOf(end).some((network) => cidrContains(network, address));
+  has(endpoint: string, address: Ip): boolean {
+    if (endpoint === ANY || endpoint === NOBODY) return endpoint === ANY;
+    if (!endpoint.includes('/')) return this.trustedAddresses(endpoint).has(address);
+    return this.networksOf(endpoint).some((network) => cidrContains(network, address));
   }
 
   /**
-   * Returns the rule targets that match a workload, VM or host. If there are none, its traffic is
-   * unrestricted.
+   * Returns the rule targets that match a workload, VM or host. If no target matches, incoming
+   * traffic is unrestricted.
    */
   targetsOf({ addresses, labels }: RuleSubject): string[] {
     return this.targets.filter(
@@ -127,7 +130,10 @@ export class RuleEvaluator {
     return { rules, allowing, isAllowed: rules.length === 0 || allowing !== undefined };
   }
 
-  /** Identifies the owner of an address from the name table. */
+  /**
+   * Returns the identity of the workload, VM or host that has the given address, according to the
+   * DNS name table.
+   */
   subjectAt(address: Ip): RuleSubject {
     const entries = this.#entriesAt(address);
     const siblings = entries

@@ -48,7 +48,10 @@ export interface RuleServiceDeps extends EnforcerDeps {
 interface Network {
   readonly mesh: Mesh;
   readonly shared: SharedRules;
-  /** Reports whether the DNS names of other hosts have arrived, or none are expected. */
+  /**
+   * Reports whether the DNS records of other hosts have been received. Also returns true if no
+   * records are expected.
+   */
   readonly hasRemoteNames: () => boolean;
 }
 
@@ -56,14 +59,17 @@ export class RuleService {
   readonly #options: RuleServiceOptions;
   readonly #deps: RuleServiceDeps;
   /**
-   * The enforcement problem that each other host has published. BOUNDED by the number of hosts in
-   * the topology.
+   * The reason why each remote host cannot enforce the rules, as published by that host. BOUNDED by
+   * the number of hosts in the topology.
    */
   readonly #remoteProblems = new Map<PeerName, string>();
   #publishedProblem = '';
   #rules: readonly AllowRule[] = [];
   #network: Network | null = null;
-  /** Null until `connect` is called, or if DNS is disabled. */
+  /**
+   * The sources of workload and host identities. Null until `connect` is called, or if DNS is
+   * disabled.
+   */
   #identities: LocalIdentities | null = null;
   #enforcer: RuleEnforcer | null = null;
   /** Serialises the starting and stopping of the enforcer. */
@@ -78,7 +84,7 @@ export class RuleService {
 
   /**
    * Starts enforcing the stored rules. Call this after the bridge exists and before any frame is
-   * forwarded. After a reboot, all ports start closed.
+   * forwarded. After a reboot, all bridge ports are initially blocked.
    */
   async start(): Promise<void> {
     const { store, hostDeps } = this.#deps;
@@ -91,7 +97,10 @@ export class RuleService {
     if (isFresh) await this.#enforcer?.settle();
   }
 
-  /** Subscribes to the mesh's rules and to local name changes. Call this before the mesh starts. */
+  /**
+   * Subscribes to allow rules from other hosts and to changes in the DNS name table. Call this
+   * before the mesh starts.
+   */
   connect(mesh: Mesh, identities: LocalIdentities | null, hasRemoteNames: () => boolean): void {
     const { store } = this.#deps;
     const { clock, scheduler } = this.#deps.env;
@@ -129,7 +138,10 @@ export class RuleService {
     this.#enforcer = null;
   }
 
-  /** Opens a workload's port, subject to the rules, after its names have been registered. */
+  /**
+   * Unblocks a workload's bridge port, subject to the rules, after its DNS names have been
+   * registered.
+   */
   async admit(id: string): Promise<void> {
     await this.#enforcer?.admit(id);
   }
@@ -141,10 +153,11 @@ export class RuleService {
     const before = new Set(this.#rules.map(formatAllowRule));
     this.#rules = activeRules(records);
     const added = this.#rules.map(formatAllowRule).filter((text) => !before.delete(text));
-    const [plus, minus] = [added, [...before]].map((all) =>
+    const [addedText, removedText] = [added, [...before]].map((all) =>
       truncateText(all.join(', '), MAX_TEXT_CHARS),
     );
-    if (plus || minus) log.info('allow rules changed', { added: plus, removed: minus });
+    if (addedText || removedText)
+      log.info('allow rules changed', { added: addedText, removed: removedText });
     // If this fails, the next periodic check retries.
     this.#syncEnforcer().catch(() => {});
   }
@@ -160,12 +173,12 @@ export class RuleService {
     if (this.#enforcer === null) await this.#syncEnforcer();
     if (hasRemoteNames()) this.#enforcer?.enforce();
     this.#enforcer?.check();
-    const own = this.#enforcer?.fault ?? shared.fault;
+    const localResult = this.#enforcer?.fault ?? shared.fault;
     this.#deps.env.health.set(
       'rules',
-      own && `allow rules are not fully enforced on this host: ${own}`,
+      localResult && `allow rules are not fully enforced on this host: ${localResult}`,
     );
-    const fault = this.#hasRules ? (this.#options.exemption ?? own ?? '') : '';
+    const fault = this.#hasRules ? (this.#options.exemption ?? localResult ?? '') : '';
     if (fault === this.#publishedProblem) return;
     this.#publishedProblem = fault;
     mesh.records.publish(HOST_RECORD_TYPE.ruleFault, 0, utf8(truncateText(fault, MAX_TEXT_CHARS)));
@@ -211,9 +224,10 @@ export class RuleService {
     }
     const rule = parseRule(from, to, identities.names.domain);
     const others = this.#rules.filter((one) => formatAllowRule(one) !== formatAllowRule(rule));
-    const before = this.#groups(identities);
-    const after = this.#groups(identities, action === 'add' ? [...others, rule] : others);
-    // Access is reduced by adding a target's first rule, or by removing any rule except its last.
+    const before = this.#createEvaluator(identities);
+    const after = this.#createEvaluator(identities, action === 'add' ? [...others, rule] : others);
+    // A change restricts a target if it adds the target's first rule, or if it removes one of
+    // several rules. Removing the last rule lifts all restrictions.
     const isNarrowed = (identity: RuleSubject): boolean =>
       after.targetsOf(identity).length > 0 &&
       (action === 'add'
@@ -230,10 +244,10 @@ export class RuleService {
         throw new RequestError('rules-unsaved', text, 503);
       }
     }
-    const isOwn = localHostSubject(this.#deps, identities).labels.includes(rule.to);
+    const isLocalHost = localHostSubject(this.#deps, identities).labels.includes(rule.to);
     const unknown = [
       ...(before.trustedAddresses(rule.from).size > 0 ? [] : [rule.from]),
-      ...(isOwn || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
+      ...(isLocalHost || before.entriesOf(rule.to).length > 0 ? [] : [rule.to]),
     ];
     return {
       ...effect,
@@ -244,8 +258,8 @@ export class RuleService {
   }
 
   /**
-   * Determines which hosts a rule change restricts, and which incoming connections on this host it
-   * cuts off.
+   * Returns the hosts to which a rule change restricts access, and the incoming connections on this
+   * host that the change would block.
    */
   async #effect(
     isNarrowed: (identity: RuleSubject) => boolean,
@@ -266,7 +280,7 @@ export class RuleService {
         )
         .filter((one) => !after.evaluate(identity, { ...one, protocol: 'TCP' }).isAllowed)
         .map(({ from, port }) => `${after.displayName(from)} (port ${port})`);
-    const ofWorkloads = (await host.attachments()).flatMap(({ netnsPath, cidrs }) =>
+    const blockedWorkloadConnections = (await host.attachments()).flatMap(({ netnsPath, cidrs }) =>
       blockedConnections(netnsPath, {
         addresses: cidrs.map((cidr) => parseCidr(cidr).address),
         labels: [],
@@ -276,10 +290,10 @@ export class RuleService {
       .filter(({ origin }) => origin !== table.localPeer)
       .filter(({ data }) => isNarrowed({ addresses: [data as Ip], labels: [] }))
       .map(({ data }) => ({ name: after.displayName(data as Ip), isThisHost: false }));
-    const own = isNarrowed(self) ? [{ name: identities.nickname(), isThisHost: true }] : [];
+    const localResult = isNarrowed(self) ? [{ name: identities.nickname(), isThisHost: true }] : [];
     return {
-      cutOff: [...new Set([...blockedConnections(null, self), ...ofWorkloads])],
-      restrictedHosts: [...own, ...others],
+      cutOff: [...new Set([...blockedConnections(null, self), ...blockedWorkloadConnections])],
+      restrictedHosts: [...localResult, ...others],
     };
   }
 
@@ -296,12 +310,12 @@ export class RuleService {
     // or block the connection.
     const fault = this.#network?.shared.fault ?? null;
     if (fault !== null) return { allowed: null, lines: [`unknown: ${fault}`] };
-    const groups = this.#groups(identities);
+    const evaluator = this.#createEvaluator(identities);
     const [source, target] = [from, to].map((end) => this.#addressOf(end, identities)) as [Ip, Ip];
     const { number, protocol } = parsePort(port);
     const attempt = { from: source, protocol, port: number ?? 0 };
-    const { rules, allowing, isAllowed } = groups.evaluate(groups.subjectAt(target), attempt);
-    const name = groups.displayName(target);
+    const { rules, allowing, isAllowed } = evaluator.evaluate(evaluator.subjectAt(target), attempt);
+    const name = evaluator.displayName(target);
     const service = `${protocol.toLowerCase()}/${number}`;
     const lines =
       allowing !== undefined
@@ -342,7 +356,7 @@ export class RuleService {
     };
   }
 
-  #groups({ names }: LocalIdentities, rules = this.#rules): RuleEvaluator {
+  #createEvaluator({ names }: LocalIdentities, rules = this.#rules): RuleEvaluator {
     return new RuleEvaluator(rules, names, this.#deps.hostDeps.twins);
   }
 }

@@ -34,8 +34,8 @@ export interface BridgePort extends RuleSubject {
   /** The interface index. Unlike the interface name, it is not reused. */
   readonly index: number;
   /**
-   * The kind of port. `new` is a workload whose names are not known yet. `foreign` is an interface
-   * that Weave Net did not create, such as a VM's.
+   * The kind of bridge port. `new` means a workload whose DNS names are not known yet. `foreign`
+   * means an interface that Weave Net did not create, such as a VM's TAP device.
    */
   readonly kind: 'workload' | 'new' | 'foreign';
 }
@@ -53,7 +53,10 @@ export interface AllowBridgeState {
   readonly tracksBridge: boolean;
 }
 
-/** Packet priority values that are used as tags. No TOS value maps to them. */
+/**
+ * Values of the packet priority field that tag a packet for later chains. The kernel never derives
+ * these values from a TOS field.
+ */
 const VERIFIED = '574e:4e60';
 const REPLY = '574e:4e70';
 /**
@@ -70,8 +73,8 @@ const ALWAYS = [
   // /etc/protocols for most names.
   'ip protocol 2 accept',
   'meta l4proto 58 icmpv6 type 130-137 accept',
-  // Multicast, except the groups that every host joins implicitly, which would expose all of the
-  // target's UDP ports.
+  // Accept multicast, except for the groups that every host joins implicitly. Accepting those
+  // groups would expose all of the target's UDP ports.
   'ip daddr 224.0.0.3-239.255.255.255 accept',
   'ip6 daddr ff02::3-ffff:: ip6 daddr != { ff02::1:ff00:0/104, ff05::2 } accept',
 ];
@@ -96,20 +99,20 @@ function addressSets(name: string, all: Iterable<Ip>): Sets {
 }
 
 export function compileAllowTables(
-  groups: RuleEvaluator,
+  evaluator: RuleEvaluator,
   state: AllowBridgeState,
 ): readonly NftTableSpec[] {
-  const sources = [...new Set(groups.rules.map(({ from }) => from))].filter(isNamedEndpoint);
-  const sourceAddresses = sources.flatMap((name) => [...groups.trustedAddresses(name)]);
-  const protectedPorts = state.ports.filter((port) => groups.targetsOf(port).length > 0);
+  const sources = [...new Set(evaluator.rules.map(({ from }) => from))].filter(isNamedEndpoint);
+  const sourceAddresses = sources.flatMap((name) => [...evaluator.trustedAddresses(name)]);
+  const protectedPorts = state.ports.filter((port) => evaluator.targetsOf(port).length > 0);
   const protectedHost =
-    state.self !== null && groups.targetsOf(state.self).length > 0 ? [state.self] : [];
-  const namedTargets = groups.targets.filter(isNamedEndpoint).map((to) => ({
+    state.self !== null && evaluator.targetsOf(state.self).length > 0 ? [state.self] : [];
+  const namedTargets = evaluator.targets.filter(isNamedEndpoint).map((to) => ({
     to,
-    addresses: addressesOfTarget(to, groups, state),
+    addresses: addressesOfTarget(to, evaluator, state),
   }));
   const sets: Sets = Object.assign(
-    addressSets('guarded', [
+    addressSets('protected', [
       ...sourceAddresses,
       ...[...protectedPorts, ...protectedHost].flatMap((one) => one.addresses),
     ]),
@@ -118,14 +121,14 @@ export function compileAllowTables(
       namedTargets.flatMap(({ addresses }) => addresses),
     ),
     ...sources.map((name) =>
-      addressSets(`from-${shortHash(name)}-`, groups.trustedAddresses(name)),
+      addressSets(`from-${shortHash(name)}-`, evaluator.trustedAddresses(name)),
     ),
     ...namedTargets.map(({ to, addresses }) => addressSets(`to-${shortHash(to)}-`, addresses)),
   );
-  const chains = sharedChains(groups);
+  const chains = sharedChains(evaluator);
   return [
-    { ...RULE_TABLES[0], ...hostTable(groups, state, sets, chains) },
-    { ...RULE_TABLES[1], ...portTable(groups, state, sets, chains) },
+    { ...RULE_TABLES[0], ...hostTable(evaluator, state, sets, chains) },
+    { ...RULE_TABLES[1], ...portTable(evaluator, state, sets, chains) },
   ];
 }
 
@@ -135,15 +138,16 @@ export function compileAllowTables(
  */
 function addressesOfTarget(
   to: string,
-  groups: RuleEvaluator,
+  evaluator: RuleEvaluator,
   { machines }: AllowBridgeState,
 ): Ip[] {
-  const isHere = (address: Ip): boolean => machines.some((one) => one.addresses.includes(address));
+  const isLocalVmAddress = (address: Ip): boolean =>
+    machines.some((one) => one.addresses.includes(address));
   return [
-    ...groups.trustedAddresses(to),
-    ...groups
-      .addressesOf(groups.entriesOf(to).filter(isSelfAssignedName))
-      .filter((one) => !isHere(one)),
+    ...evaluator.trustedAddresses(to),
+    ...evaluator
+      .addressesOf(evaluator.entriesOf(to).filter(isSelfAssignedName))
+      .filter((one) => !isLocalVmAddress(one)),
     ...machines.flatMap(({ labels, addresses }) => (labels.includes(to) ? addresses : [])),
   ];
 }
@@ -152,42 +156,42 @@ const matchNetwork = (network: Cidr): string =>
   `${ipKeyword(ipFamily(network.address))} daddr ${formatCidr(network)}`;
 
 /**
- * Builds the chains that both tables use: an allow chain for each target, and dispatch by
- * destination address for targets without their own port.
+ * Builds the chains that both tables use. Each target gets an allow chain. Targets without a
+ * dedicated bridge port are matched by destination address.
  */
-function sharedChains(groups: RuleEvaluator): Chains {
-  const allowing = groups.targets.map((to) => {
-    const rules = groups.rules
+function sharedChains(evaluator: RuleEvaluator): Chains {
+  const allowChains = evaluator.targets.map((to) => {
+    const rules = evaluator.rules
       .filter((one) => one.to === to)
-      .flatMap((one) => compile(one, groups));
+      .flatMap((one) => compile(one, evaluator));
     const chain = { kind: 'policy', direction: 'ingress', policy: to, rules } as const;
     return [`allow-${shortHash(to)}`, { rules: renderChainRules(chain) }];
   });
   const matchesOf = (to: string): string[] =>
     isNamedEndpoint(to)
       ? perFamily((ip, family) => `${ip} daddr @to-${shortHash(to)}-${family}`)
-      : groups.networksOf(to).map(matchNetwork);
-  const addressed = groups.targets.flatMap((to) =>
+      : evaluator.networksOf(to).map(matchNetwork);
+  const targetJumps = evaluator.targets.flatMap((to) =>
     matchesOf(to).map((match) => `${match} jump allow-${shortHash(to)}`),
   );
   return {
-    ...Object.fromEntries(allowing),
-    'by-address': { rules: toTargets(groups).map((match) => `${match} goto addressed`) },
-    addressed: { rules: ['jump always', ...addressed, 'goto refuse'] },
-    // Don't log dropped broadcast or multicast packets, because they were not addressed to the
-    // target.
-    refuse: { rules: [`meta pkttype != 1-2 ${LOG}`, 'drop'] },
-    forged: { rules: [`${LOG} prefix "${SPOOFED_LOG_PREFIX}"`, 'drop'] },
+    ...Object.fromEntries(allowChains),
+    'by-address': { rules: toTargets(evaluator).map((match) => `${match} goto filter-by-address`) },
+    'filter-by-address': { rules: ['jump always-allow', ...targetJumps, 'goto log-drop'] },
+    // Don't log dropped broadcast or multicast packets, because they were not addressed
+    // specifically to the protected workload.
+    'log-drop': { rules: [`meta pkttype != 1-2 ${LOG}`, 'drop'] },
+    spoofed: { rules: [`${LOG} prefix "${SPOOFED_LOG_PREFIX}"`, 'drop'] },
   };
 }
 
-const toTargets = (groups: RuleEvaluator): string[] => [
+const toTargets = (evaluator: RuleEvaluator): string[] => [
   ...perFamily((ip, family) => `${ip} daddr @targets${family}`),
-  ...groups.targets.flatMap((to) => groups.networksOf(to).map(matchNetwork)),
+  ...evaluator.targets.flatMap((to) => evaluator.networksOf(to).map(matchNetwork)),
 ];
 
 /** Converts an allow rule into the rule format of the NetworkPolicy compiler. */
-function compile({ from, ports }: AllowRule, groups: RuleEvaluator): Rule[] {
+function compile({ from, ports }: AllowRule, evaluator: RuleEvaluator): Rule[] {
   const rest = {
     protocol: ports?.protocol ?? null,
     ports: ports && [[ports.first, ports.last] as const],
@@ -202,59 +206,61 @@ function compile({ from, ports }: AllowRule, groups: RuleEvaluator): Rule[] {
       ...rest,
     }));
   }
-  return groups.networksOf(from).map((cidr) => {
+  return evaluator.networksOf(from).map((cidr) => {
     const peer = { kind: 'block', cidr, except: [], exceptNodes: null } as const;
     return { family: ipFamily(cidr.address), peer, ...rest };
   });
 }
 
 const filterRules = (targets: readonly string[]): string[] => [
-  'jump always',
+  'jump always-allow',
   ...targets.map((to) => `jump allow-${shortHash(to)}`),
-  'goto refuse',
+  'goto log-drop',
 ];
 
-function hostTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, chains: Chains) {
+function hostTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets, chains: Chains) {
   const { bridge, self, dnsPort } = state;
   const [from, to] = [`iifname "${bridge}"`, `oifname "${bridge}"`];
   const [notFrom, notTo] = [`iifname != "${bridge}"`, `oifname != "${bridge}"`];
-  const targets = self === null ? [] : groups.targetsOf(self);
+  const targets = self === null ? [] : evaluator.targetsOf(self);
   const isClosed = self === null || targets.length > 0;
-  const own = self?.addresses ?? [];
-  const isSource = groups.rules.some(
-    (rule) => rule.from !== ANY && own.some((address) => groups.has(rule.from, address)),
+  const ownedAddresses = self?.addresses ?? [];
+  const isSource = evaluator.rules.some(
+    (rule) =>
+      rule.from !== ANY && ownedAddresses.some((address) => evaluator.has(rule.from, address)),
   );
-  const names = dnsPort === null ? [] : [`meta l4proto { 6, 17 } th dport ${dnsPort} accept`];
+  const dnsRules = dnsPort === null ? [] : [`meta l4proto { 6, 17 } th dport ${dnsPort} accept`];
   const tagReplies = IS_REPLY.map((match) => `${match} meta priority set ${REPLY}`);
   const hook = (name: string, priority: number, rules: readonly string[]) => ({
     [name]: { hook: `type filter hook ${name} priority ${priority};`, rules },
   });
   return {
-    sets: { ...sets, ...addressSets('self', own) },
+    sets: { ...sets, ...addressSets('self', ownedAddresses) },
     chains: {
       ...chains,
-      always: { rules: [...IS_REPLY.map((match) => `${match} accept`), ...ALWAYS] },
+      'always-allow': { rules: [...IS_REPLY.map((match) => `${match} accept`), ...ALWAYS] },
       host: { rules: filterRules(targets) },
-      begun: {
+      'mark-verified': {
         rules: [
-          // Don't mark a connection that conntrack picked up mid-stream if this end looks like the
-          // server.
+          // Conntrack may pick up a TCP connection mid-stream and mistake the server for the
+          // client. Don't mark such a connection if the source port looks like a server port.
           'tcp flags & (syn | ack) != syn tcp sport < 32768 return',
           `ct direction original ct mark set ct mark | ${VERIFIED_MARK}`,
         ],
       },
-      // Traffic that is routed to the overlay from other bridges or from the host's own networks.
-      entering: {
+      // This chain checks traffic that is routed into the overlay from the host's other bridges and
+      // networks.
+      'routed-in': {
         rules: [
-          ...perFamily((ip, f) => `${ip} saddr @guarded${f} fib saddr ${to} goto forged`),
-          'goto begun',
+          ...perFamily((ip, f) => `${ip} saddr @protected${f} fib saddr ${to} goto spoofed`),
+          'goto mark-verified',
         ],
       },
-      // Filter before DNAT, so that rules see a published port under its public number. Match every
-      // local address, because workloads could also send to the host's NIC address.
+      // Filter before DNAT, so that rules match a published port by its host port number. Match
+      // every local address, because workloads could also send to the address of the host's NIC.
       ...hook('prerouting', -160, [
-        `meta priority ${VERIFIED} ${from} jump begun`,
-        ...names.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
+        `meta priority ${VERIFIED} ${from} jump mark-verified`,
+        ...dnsRules.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
         ...(isClosed ? [`${from} fib daddr type local goto host`] : []),
       ]),
       ...hook('input', -5, [
@@ -264,19 +270,19 @@ function hostTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, c
       ...hook('forward', -5, [
         `${from} ${notTo} goto by-address`,
         `${notTo} accept`,
-        `${notFrom} jump entering`,
+        `${notFrom} jump routed-in`,
         ...tagReplies,
       ]),
       ...hook('output', -5, [
         `${notTo} accept`,
         // Check locally generated packets too, because any local user can send from any IPv6
         // address.
-        ...perFamily((ip, f) => `${ip} saddr @guarded${f} fib saddr type != local goto forged`),
-        'jump begun',
+        ...perFamily((ip, f) => `${ip} saddr @protected${f} fib saddr type != local goto spoofed`),
+        'jump mark-verified',
         ...tagReplies,
       ]),
       // Stop a workload from gaining the host's permissions by having its traffic masqueraded.
-      masqueraded: { rules: toTargets(groups).map((match) => `${match} goto forged`) },
+      masqueraded: { rules: toTargets(evaluator).map((match) => `${match} goto spoofed`) },
       ...hook(
         'postrouting',
         110,
@@ -291,33 +297,33 @@ function hostTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, c
   };
 }
 
-function portTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, chains: Chains) {
+function portTable(evaluator: RuleEvaluator, state: AllowBridgeState, sets: Sets, chains: Chains) {
   const { ports, self, tracksBridge } = state;
   const known = ports.filter(({ kind }) => kind !== 'new');
   const filterChains: Record<string, { rules: readonly string[] }> = {};
   const verdictOf = (port: BridgePort): string => {
-    const targets = groups.targetsOf(port);
+    const targets = evaluator.targetsOf(port);
     if (self === null) return 'goto closed';
     if (targets.length === 0) return port.kind === 'foreign' ? 'goto by-address' : 'accept';
-    const name = `judge-${shortHash(targets.join(' '))}`;
+    const name = `filter-${shortHash(targets.join(' '))}`;
     filterChains[name] = { rules: filterRules(targets) };
     return `goto ${name}`;
   };
   const verdicts = known.map((port) => `${port.index} : ${verdictOf(port)}`);
-  const own = FAMILIES.map((family) => {
+  const ownedAddresses = FAMILIES.map((family) => {
     const elements = ports.flatMap(({ index, addresses }) =>
       addresses.filter((one) => ipFamily(one) === family).map((one) => `${index} . ${one}`),
     );
-    return [`own${family}`, { type: `iface_index . ipv${family}_addr`, elements }];
+    return [`port-addresses${family}`, { type: `iface_index . ipv${family}_addr`, elements }];
   });
   // Matching on `meta protocol` lets `nft` see IP packets inside a VLAN tag too.
-  const sent = (ip: string): string => `meta protocol ${ip}`;
+  const matchProtocol = (ip: string): string => `meta protocol ${ip}`;
   return {
     sets: {
       ...sets,
-      ...Object.fromEntries(own),
+      ...Object.fromEntries(ownedAddresses),
       ...addressSets(
-        'machines',
+        'vms',
         state.machines.flatMap(({ addresses }) => addresses),
       ),
       known: { type: 'iface_index', elements: known.map(({ index }) => `${index}`) },
@@ -326,10 +332,12 @@ function portTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, c
     chains: {
       ...chains,
       ...filterChains,
-      always: {
+      'always-allow': {
         rules: [
           'ether type { 0x8100, 0x88a8 } drop',
-          ...perFamily((ip, f) => `meta priority ${REPLY} oif . ${ip} daddr @own${f} accept`),
+          ...perFamily(
+            (ip, f) => `meta priority ${REPLY} oif . ${ip} daddr @port-addresses${f} accept`,
+          ),
           `meta priority ${REPLY} meta l4proto { 1, 58 } accept`,
           'ether type arp accept',
           'udp sport 67 udp dport 68 accept',
@@ -341,11 +349,12 @@ function portTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, c
           ...ALWAYS,
         ],
       },
-      closed: { rules: ['jump always', `meta priority ${REPLY} accept`, 'drop'] },
-      // A new workload's addresses are not known yet, but it must be able to announce them.
+      closed: { rules: ['jump always-allow', `meta priority ${REPLY} accept`, 'drop'] },
+      // A new workload's IP addresses are not known yet, so accept any source address. The workload
+      // must be able to announce its addresses.
       'from-new': {
         rules: [
-          `${sent('ip6')} ip6 saddr fe80::/10 accept`,
+          `${matchProtocol('ip6')} ip6 saddr fe80::/10 accept`,
           `meta priority set ${VERIFIED} accept`,
         ],
       },
@@ -356,18 +365,18 @@ function portTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, c
           `meta iifgroup ${HOST_PORT_GROUP} accept`,
           ...perFamily(
             (ip, f) =>
-              `${sent(ip)} iif . ${ip} saddr @own${f} meta priority set ${VERIFIED} accept`,
+              `${matchProtocol(ip)} iif . ${ip} saddr @port-addresses${f} meta priority set ${VERIFIED} accept`,
           ),
           // This hook also sees the host's other bridges, whose traffic must not be filtered.
           `iif != @known iifname != "${INTERFACE_PREFIX}*" accept`,
           `iifname "${HOST_PORT_PREFIX}*" accept`,
           'meta priority set none',
-          ...perFamily((ip, f) => `${sent(ip)} ${ip} saddr @guarded${f} goto forged`),
+          ...perFamily((ip, f) => `${matchProtocol(ip)} ${ip} saddr @protected${f} goto spoofed`),
           // Drop double-tagged frames whose outer VLAN ID is 0. Two tags hide the packet from these
           // rules, and receivers strip such tags.
           'meta protocol { 0x8100, 0x88a8 } @ll,116,12 0 drop',
           'iif != @known goto from-new',
-          `${sent('arp')} arp saddr ip @guarded4 iif . arp saddr ip != @own4 drop`,
+          `${matchProtocol('arp')} arp saddr ip @protected4 iif . arp saddr ip != @port-addresses4 drop`,
         ],
       },
       leave: {
@@ -376,9 +385,9 @@ function portTable(groups: RuleEvaluator, state: AllowBridgeState, sets: Sets, c
           'oif vmap @ports',
           `oifname "${HOST_PORT_PREFIX}*" accept`,
           `oifname "${INTERFACE_PREFIX}*" goto closed`,
-          // Match VMs by address, because one may start while no router is running. Any other
-          // unlisted port belongs to another bridge.
-          'ip daddr @machines4 goto by-address',
+          // Match VMs by IP address, because a VM may start while no router is running. Any other
+          // port that is not in the `ports` map belongs to another bridge.
+          'ip daddr @vms4 goto by-address',
         ],
       },
     },

@@ -1,13 +1,13 @@
 /**
- * Replicates the `weave allow` rules across the mesh. Every host stores all rules, and each rule is
- * published in the record store by one host, initially its author. If that host leaves, the
- * remaining host with the lowest peer name republishes the rule. If that host doesn't,
- * progressively more hosts do.
+ * Replicates the `weave allow` rules across the mesh. Every host stores all rules, but only one
+ * host publishes each rule in the record store. Initially, that is the host on which the rule was
+ * created. If the publisher leaves, the remaining host with the lowest peer name republishes the
+ * rule. The longer a rule stays unpublished, the more hosts try to republish it.
  *
  *   each rule: edition u48 ‖ 1 active, 0 removed ‖ n u8 ‖ text n
  *
- * For the same rule text, the higher edition wins. Hosts that have received the same records
- * therefore have the same rules, regardless of order.
+ * The edition is a version number: for the same rule text, the higher edition wins. Hosts that have
+ * received the same records therefore have the same rules, regardless of the order of arrival.
  */
 import { ByteReader, ByteWriter, equalBytes, fromUtf8, utf8 } from '../../core/bytes.js';
 import { DecodeError, RequestError } from '../../core/errors.js';
@@ -19,8 +19,8 @@ export interface RuleRecord {
   /** The rule's canonical text. */
   readonly text: string;
   /**
-   * The version: the Unix time of the change in milliseconds, raised if necessary to exceed the
-   * previous edition.
+   * The record's version number. It is the Unix time of the change in milliseconds, increased if
+   * necessary to exceed the previous version.
    */
   readonly edition: number;
   readonly isOn: boolean;
@@ -34,19 +34,21 @@ export const MAX_RULES = 1000;
 const MAX_RECORDS = 2 * MAX_RULES;
 const RULES_PER_BATCH = 100;
 /**
- * How far in the future an edition may be (a century). The limit advances with the clock, so an
- * attacker cannot write an edition that can never be superseded.
+ * The maximum amount by which a record's version timestamp may be ahead of the local clock (a
+ * century). The limit advances with the clock, so an attacker cannot publish a version that can
+ * never be superseded.
  */
 const MAX_AHEAD_MS = 100 * 365 * 24 * 3600_000;
 /**
- * The number of hosts that republish an orphaned rule doubles with each interval of this length.
+ * The backoff step for republishing a rule whose publisher has left. After each step, twice as many
+ * hosts are eligible to republish the rule.
  */
 const REPUBLISH_STEP_MS = 2000;
 
 export interface SharedRulesDeps {
   readonly self: PeerName;
   readonly book: Pick<RecordPubSub, 'subscribe' | 'publish'>;
-  /** Returns the number of connected v3 peers whose peer name is lower than ours. */
+  /** Returns the number of connected v3 peers whose peer name is lower than the local peer name. */
   readonly rank: () => number;
   readonly wallMs: () => number;
   /** Called when the records have changed and must be persisted. */
@@ -60,14 +62,17 @@ export class SharedRules {
   /** The records that each other host publishes. BOUNDED by the record store's limits. */
   readonly #remoteRecords = new Map<PeerName, readonly RuleRecord[]>();
   /**
-   * Hosts that publish an active rule which this version cannot parse. BOUNDED by the record
-   * store's limits.
+   * The hosts that publish an active rule in a format that this version of Weave Net cannot parse.
+   * BOUNDED by the record store's limits.
    */
   readonly #newerHosts = new Set<PeerName>();
   /** The texts of the rules that this host publishes. */
   #published = new Set<string>();
   #batches: readonly Uint8Array[] = [];
-  /** The time since which some rule has had no publisher, or null if every rule has one. */
+  /**
+   * The time at which a rule was first found to have no publisher, or null if every rule has a
+   * publisher.
+   */
   #orphanedMs: number | null = null;
   #isDue = true;
 
@@ -76,10 +81,11 @@ export class SharedRules {
     this.#merge(stored.filter(({ text }) => parseCanonicalRule(text) !== null));
     deps.book.subscribe(HOST_RECORD_TYPE.rules, {
       decode: decodeBatch,
-      onRecords: (host, pages) => {
-        if (pages.length === 0) this.#remoteRecords.delete(host);
-        else this.#remoteRecords.set(host, pages.flatMap(({ known }) => known).slice(-MAX_RECORDS));
-        if (pages.some(({ hasNewer }) => hasNewer)) this.#newerHosts.add(host);
+      onRecords: (host, batches) => {
+        if (batches.length === 0) this.#remoteRecords.delete(host);
+        else
+          this.#remoteRecords.set(host, batches.flatMap(({ known }) => known).slice(-MAX_RECORDS));
+        if (batches.some(({ hasNewer }) => hasNewer)) this.#newerHosts.add(host);
         else this.#newerHosts.delete(host);
         this.#isDue = true;
         this.#receive(this.#remoteRecords.get(host) ?? []);
@@ -107,7 +113,7 @@ export class SharedRules {
       throw new RequestError('rule-unknown', "no such rule; run 'weave allow' to list the rules");
     }
     if (isOn && known?.isOn !== true && activeRules(this.#records.values()).length >= MAX_RULES) {
-      const advice = 'give workloads a common name, and write one rule for it';
+      const advice = 'give several workloads the same DNS name, and write one rule for that name';
       throw new RequestError(
         'too-many-rules',
         `the limit of ${MAX_RULES} rules has been reached; ${advice}`,
@@ -122,26 +128,27 @@ export class SharedRules {
   }
 
   /**
-   * Republishes orphaned rules, and stops publishing rules that a lower-named host also publishes.
-   * Call this periodically.
+   * Republishes rules that have lost their publisher. Also stops publishing any rule that a host
+   * with a lower peer name publishes too. Call this periodically.
    */
   check(nowMs: number): void {
     if (!this.#isDue && this.#orphanedMs === null) return;
     this.#isDue = false;
     const { self, rank } = this.#deps;
-    const elsewhere = new Set<string>();
+    const publishedByOthers = new Set<string>();
     for (const [host, records] of this.#remoteRecords) {
-      // Merge the records again, because some may have been rejected as too far ahead of our clock.
+      // Merge the records again, because some may have been rejected earlier for having a version
+      // timestamp too far in the future.
       this.#receive(records);
       for (const record of records) {
         const known = this.#records.get(record.text);
         if (known === undefined || isNewer(known, record)) continue;
-        elsewhere.add(record.text);
+        publishedByOthers.add(record.text);
         if (host < self) this.#published.delete(record.text);
       }
     }
     const orphans = [...this.#records.keys()].filter(
-      (text) => !elsewhere.has(text) && !this.#published.has(text),
+      (text) => !publishedByOthers.has(text) && !this.#published.has(text),
     );
     this.#orphanedMs = orphans.length === 0 ? null : (this.#orphanedMs ?? nowMs);
     if (
@@ -155,9 +162,9 @@ export class SharedRules {
 
   #receive(records: readonly RuleRecord[]): void {
     const latest = this.#deps.wallMs() + MAX_AHEAD_MS;
-    const timely = records.filter(({ edition }) => edition <= latest);
-    if (timely.length < records.length) this.#isDue = true;
-    const taken = this.#merge(timely);
+    const acceptableRecords = records.filter(({ edition }) => edition <= latest);
+    if (acceptableRecords.length < records.length) this.#isDue = true;
+    const taken = this.#merge(acceptableRecords);
     for (const { text } of taken) this.#published.delete(text);
     if (taken.length > 0) this.#deps.onChange([...this.#records.values()]);
   }
@@ -179,15 +186,17 @@ export class SharedRules {
   }
 
   #write(): void {
-    const own = [...this.#published].flatMap((text) => this.#records.get(text) ?? []);
+    const publishedRecords = [...this.#published].flatMap((text) => this.#records.get(text) ?? []);
     const before = this.#batches;
-    const length = Math.max(Math.ceil(own.length / RULES_PER_BATCH), before.length);
+    const length = Math.max(Math.ceil(publishedRecords.length / RULES_PER_BATCH), before.length);
     this.#batches = Array.from({ length }, (_, number) =>
-      encodeRuleRecords(own.slice(number * RULES_PER_BATCH, (number + 1) * RULES_PER_BATCH)),
+      encodeRuleRecords(
+        publishedRecords.slice(number * RULES_PER_BATCH, (number + 1) * RULES_PER_BATCH),
+      ),
     );
-    for (const [number, page] of this.#batches.entries()) {
-      const isSame = number < before.length && equalBytes(page, before[number] as Uint8Array);
-      if (!isSame) this.#deps.book.publish(HOST_RECORD_TYPE.rules, number, page);
+    for (const [number, batch] of this.#batches.entries()) {
+      const isSame = number < before.length && equalBytes(batch, before[number] as Uint8Array);
+      if (!isSame) this.#deps.book.publish(HOST_RECORD_TYPE.rules, number, batch);
     }
   }
 }

@@ -38,8 +38,8 @@ interface Named {
 }
 
 /**
- * Maximum number of deleted policies to remember, in case their namespace later turns out to be
- * terminating.
+ * Maximum number of deleted policies to remember. A deleted policy is restored if a later event
+ * shows that its namespace was terminating.
  */
 const MAX_GONE_POLICIES = 1000;
 
@@ -68,14 +68,14 @@ export class ClusterState {
   readonly #apiPods = new Map<string, Pod>();
   /** The keys of pods that were deleted from the API server but still have a local port. */
   readonly #deletedPods = new Set<string>();
-  readonly #deletedPolicies = new Set<Policy>();
+  readonly #retainedPolicies = new Set<Policy>();
   /**
    * Recently deleted policies, each with the resource version of its deletion. BOUNDED by
    * MAX_GONE_POLICIES.
    */
-  readonly #gonePolicies = new Map<Policy, number>();
+  readonly #recentlyDeletedPolicies = new Map<Policy, number>();
   #ports: PortIndex | null = null;
-  /** The names of the pod ports that were already open when this process started. */
+  /** The names of the pod bridge ports that were already unblocked when this process started. */
   #openBefore: ReadonlySet<string> | null = null;
   #namespacesRevision = 0;
   #nodesRevision = 0;
@@ -122,7 +122,7 @@ export class ClusterState {
     return this.#ports?.all ?? null;
   }
 
-  /** The pod ports that a previous router process opened. */
+  /** The pod bridge ports that a previous router process unblocked. */
   get portsOpenBefore(): readonly PodPort[] {
     return this.ports?.filter(({ name }) => this.#openBefore?.has(name)) ?? [];
   }
@@ -152,7 +152,7 @@ export class ClusterState {
     }
   }
 
-  /** Replaces all objects of one kind with the result of a list. */
+  /** Replaces all objects of one kind with the result of a list request to the API server. */
   replaceAll<K extends ClusterObjectKind>(kind: K, objects: Iterable<ClusterObjectTypes[K]>): void {
     const all: Map<string, ClusterObjectTypes[K]> = this.#objects[kind];
     const [before, pods] = [[...all.values()], [...this.#apiPods.values()]];
@@ -160,9 +160,9 @@ export class ClusterState {
     for (const object of objects) this.#put(kind, object);
     if (kind === 'pods') for (const pod of pods) this.#keepPod(pod);
     if (kind === 'policies') {
-      // Resource versions from before a list are unreliable, because etcd may have been restored
-      // from a backup.
-      this.#gonePolicies.clear();
+      // Discard resource versions that were recorded before this list request. They may no longer
+      // be comparable, because etcd may have been restored from a backup.
+      this.#recentlyDeletedPolicies.clear();
       for (const policy of before) this.#keepPolicy(policy as Policy);
     }
     if (kind === 'namespaces') this.#reconcileDeletedPolicies();
@@ -197,8 +197,8 @@ export class ClusterState {
   }
 
   /**
-   * Keeps a deleted pod while it still has a local port. It is stored under an invalid pod name,
-   * because a new pod may reuse the real one.
+   * Keeps a deleted pod while it still has a local bridge port. The pod is stored under a name that
+   * is not a valid pod name, because a new pod may reuse its original name.
    */
   #keepPod(pod: Pod): void {
     const successor = this.#apiPods.get(key(pod));
@@ -217,13 +217,14 @@ export class ClusterState {
     if (this.#objects.policies.has(key(policy))) return;
     if (this.#isNamespaceTerminating(policy)) {
       this.#put('policies', policy);
-      this.#deletedPolicies.add(policy);
+      this.#retainedPolicies.add(policy);
       return;
     }
     if (version === 0) return;
-    this.#gonePolicies.set(policy, version);
-    const [oldest] = this.#gonePolicies.keys();
-    if (this.#gonePolicies.size > MAX_GONE_POLICIES) this.#gonePolicies.delete(oldest as Policy);
+    this.#recentlyDeletedPolicies.set(policy, version);
+    const [oldest] = this.#recentlyDeletedPolicies.keys();
+    if (this.#recentlyDeletedPolicies.size > MAX_GONE_POLICIES)
+      this.#recentlyDeletedPolicies.delete(oldest as Policy);
   }
 
   #isNamespaceTerminating(policy: Policy): boolean {
@@ -241,15 +242,15 @@ export class ClusterState {
    * recreated.
    */
   #reconcileDeletedPolicies(): void {
-    for (const [policy, version] of this.#gonePolicies) {
+    for (const [policy, version] of this.#recentlyDeletedPolicies) {
       const namespace = this.#namespaceOf(policy);
       if (namespace?.isTerminating !== true) continue;
-      this.#gonePolicies.delete(policy);
+      this.#recentlyDeletedPolicies.delete(policy);
       if (version > namespace.version) this.#keepPolicy(policy);
     }
-    for (const policy of this.#deletedPolicies) {
+    for (const policy of this.#retainedPolicies) {
       if (this.#isNamespaceTerminating(policy)) continue;
-      this.#deletedPolicies.delete(policy);
+      this.#retainedPolicies.delete(policy);
       if (this.#objects.policies.get(key(policy)) === policy) this.#remove('policies', policy);
     }
   }
@@ -263,12 +264,15 @@ export class ClusterState {
     const ownerOf = (address: Ip): PodPort | undefined => byAddress.get(address);
     const unnamed = pod.addresses.flatMap((address) => ownerOf(address) ?? []);
     const interfaces = named ?? unnamed.filter((port) => port.pod === '');
-    const own = pod.addresses.filter((address) => {
+    const retainedAddresses = pod.addresses.filter((address) => {
       const owner = ownerOf(address);
       return owner === undefined || interfaces.includes(owner);
     });
-    if (interfaces.length === 0 && own.length === pod.addresses.length) return pod;
-    const addresses = new Set([...own, ...interfaces.flatMap((port) => port.addresses)]);
+    if (interfaces.length === 0 && retainedAddresses.length === pod.addresses.length) return pod;
+    const addresses = new Set([
+      ...retainedAddresses,
+      ...interfaces.flatMap((port) => port.addresses),
+    ]);
     return { ...pod, addresses: [...addresses], interfaces };
   }
 
@@ -306,8 +310,8 @@ export class ClusterState {
   }
 
   /**
-   * Bumps the revision for an object that is about to change. Returns the per-namespace map that
-   * holds it, or null for a cluster-scoped object.
+   * Increments the revision counter for an object that is about to change. Returns the
+   * per-namespace map that holds the object, or null if the object is cluster-scoped.
    */
   #contentFor(kind: ClusterObjectKind, { namespace = '' }: Named): Map<string, Named> | null {
     this.#lastRevision += 1;
@@ -349,7 +353,7 @@ function indexPorts(all: readonly PodPort[]): PortIndex {
   return { all, byPod, byAddress };
 }
 
-/** Reports whether two variants of the same API pod have the same addresses and ports. */
+/** Reports whether two versions of the same pod have the same IP addresses and bridge ports. */
 function isSamePod(a: Pod, b: Pod | undefined): boolean {
   if (a === b) return true;
   if (b === undefined || a.addresses.join() !== b.addresses.join()) return false;

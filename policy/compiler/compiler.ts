@@ -57,7 +57,7 @@ interface NamespaceResult {
   readonly selected: ReadonlyMap<Policy, readonly Ip[]>;
   /** The policies that select at least one local pod, with those pods' addresses. */
   readonly active: readonly { readonly policy: Policy; readonly addresses: readonly Ip[] }[];
-  /** Cached set elements, keyed by the source's `podsKey`. */
+  /** Cached nftables set elements, keyed by `SetSource.podsKey`. */
   readonly elements: Map<string, { readonly source: SetSource; readonly elements: Elements }>;
   /** The cached result of `#isolated` for each direction, or null until it is computed. */
   readonly isolated: { [D in Direction]: ReadonlyMap<Ip, string> | null };
@@ -69,7 +69,7 @@ interface CachedSet {
 }
 
 const NOTHING: Elements = { 4: [], 6: [] };
-/** Empty policy chains that isolate pods which have a port but are unknown to the API server. */
+/** Deny-all policy chains for pods that have a bridge port but are unknown to the API server. */
 const DENY_ALL: { readonly [D in Direction]: Chain } = {
   ingress: { kind: 'policy', direction: 'ingress', policy: '(unknown pod)', rules: [] },
   egress: { kind: 'policy', direction: 'egress', policy: '(unknown pod)', rules: [] },
@@ -80,19 +80,31 @@ export class PolicyCompiler {
   readonly #node: string;
   readonly #options: CompileOptions;
   readonly #parts = new WeakMap<Policy, { readonly [D in Direction]: CompiledPolicy | null }>();
-  /** This cache and the ones below hold only the entries that the last compilation used. */
+  /**
+   * Cached results by namespace name. This cache and the caches below keep only the entries that
+   * the last compilation used.
+   */
   #results = new Map<string, NamespaceResult>();
   #sets = new Map<string, CachedSet>();
-  /** The `podsKey` of every source in `#sets`. */
+  /** The cache keys (`SetSource.podsKey`) of all sets that the last compilation used. */
   #podsKeys: ReadonlySet<string> = new Set();
   #groups = new Map<string, Chain>();
-  /** Group chains and their names, keyed by the unsorted list of policy chain names. */
+  /**
+   * A cache of group chains and their names. A group chain jumps to several policy chains, and is
+   * keyed here by the unsorted list of their names.
+   */
   #groupsByKey = new Map<string, readonly [string, Chain]>();
   #newGroups = new Map<string, readonly [string, Chain]>();
-  /** The namespace names that each selector matches. Valid for `#selectedRevision`. */
+  /**
+   * A cache of the namespace names that each label selector matches. It is cleared when any
+   * namespace changes.
+   */
   #selected = new Map<string, readonly string[]>();
   #selectedRevision = -1;
-  /** Node set elements by source hash. Valid for `#nodesRevision`. */
+  /**
+   * A cache of the elements of node address sets, keyed by `SetSource.hash`. It is cleared when any
+   * node changes.
+   */
   #nodeElementCache = new Map<string, Elements>();
   #nodesRevision = -1;
   #previousPortRules: PortRules | null = null;
@@ -159,8 +171,9 @@ export class PolicyCompiler {
   }
 
   /**
-   * Returns the ports of pods that were deleted, for example by force, while no router was running.
-   * Their policies are unknown, so all new connections are blocked.
+   * Returns the bridge ports of pods that were deleted from the API server while no router was
+   * running, for example with `kubectl delete --force`. The policies of these pods are unknown, so
+   * all of their new connections are blocked.
    */
   #orphanedPorts(): readonly PodPort[] {
     const before = this.#cluster.portsOpenBefore;
@@ -297,8 +310,8 @@ export class PolicyCompiler {
   ): Map<Ip, string> {
     const map = new Map<Ip, string>();
     for (const [address, policies] of policiesOf) {
-      // Look up the unsorted list first. Policies nearly always come in the same order, so this
-      // avoids most sorting.
+      // Look up the group chain by the unsorted list of policies first. Policies nearly always
+      // arrive in the same order, so this usually avoids sorting.
       const known = this.#newGroups.get(policies) ?? this.#groupsByKey.get(policies);
       const group = known ?? this.#newGroup(direction, policies.split(' '));
       this.#newGroups.set(policies, group);
@@ -404,15 +417,17 @@ const addressesOfPort = ({ addresses, linkLocal }: PodPort): readonly Ip[] => [
   linkLocal,
 ];
 
-/** Returns the addresses by which a pod is isolated, including its link-local addresses. */
+/**
+ * Returns the addresses that must be filtered to isolate a pod, including its link-local addresses.
+ */
 const isolationAddresses = ({ addresses, interfaces }: Pod): readonly Ip[] =>
   interfaces.length === 0
     ? addresses
     : [...addresses, ...interfaces.map(({ linkLocal }) => linkLocal)];
 
 /**
- * Reports whether any packet to or from a local address could be denied. That is not the case if
- * one of its policies allows everything.
+ * Reports whether any packet to or from a local address could be denied. Returns false if one of
+ * the policies for the address allows all traffic.
  */
 function mayBeDenied(
   { chains, ...groups }: IsolationMaps,
@@ -427,7 +442,10 @@ function mayBeDenied(
   });
 }
 
-/** Caches `allowsAll`, because chains are immutable and may have thousands of rules. */
+/**
+ * A cache of `allowsAll` results. Chains are immutable, and scanning one with thousands of rules is
+ * slow.
+ */
 const openChains = new WeakMap<Chain, boolean>();
 
 function allowsAll(chain: Chain): boolean {

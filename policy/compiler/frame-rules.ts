@@ -43,8 +43,8 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
     // Drop oversized neighbour discovery packets and those with extension headers, which could
     // smuggle data.
     neighbours: ['ip6 nexthdr icmpv6 ip6 hoplimit 255 ip6 length <= 64 return', 'drop'],
-    // Deliver membership reports only to the router, or isolated pods could use them as a covert
-    // channel.
+    // Deliver IGMP and MLD membership reports only to the router. Otherwise, isolated pods could
+    // use the reports as a covert channel.
     reports: [`oifname "${INTERFACE_PREFIX}-*" accept`, 'drop'],
     'from-isolated': [
       `${MULTICAST_REPORT_MATCHES.ipv6} goto reports`,
@@ -60,7 +60,7 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
       // it were untagged.
       'ether type { 8021q, 8021ad } drop',
       'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto neighbours',
-      'oifname . ip6 daddr @own6 return',
+      'oifname . ip6 daddr @port-addresses6 return',
       ...(allowMulticast ? ['ip6 daddr ff00::/8 return'] : []),
       ARP,
       'drop',
@@ -73,7 +73,7 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
     forward: [
       // Matching on `ether type` excludes VLAN-tagged frames, which an `ip` match alone would
       // include.
-      'ether type ip oifname . ip daddr @own4 accept',
+      'ether type ip oifname . ip daddr @port-addresses4 accept',
       'ether type ip goto ipv4',
       'iifname @egress jump from-isolated',
       'oifname @ingress jump to-isolated',
@@ -85,7 +85,7 @@ function frameChains(allowMulticast: boolean): Readonly<Record<string, readonly 
 function frameSets({ isolated, own }: PortRules): ReadonlyMap<string, ReadonlySet<string>> {
   return new Map([
     ...DIRECTIONS.map((direction) => [direction, isolated[direction]] as const),
-    ...FAMILIES.map((family) => [`own${family}`, own[family]] as const),
+    ...FAMILIES.map((family) => [`port-addresses${family}`, own[family]] as const),
   ]);
 }
 
@@ -97,8 +97,8 @@ export const needsFrameTable = (ports: PortRules | null): ports is PortRules =>
   ports !== null && ports.isolated.ingress.size + ports.isolated.egress.size > 0;
 
 /**
- * Renders commands that recreate the bridge table. Renders nothing if ports are not tracked,
- * because the kernel may lack the bridge family.
+ * Renders the nft commands that recreate the bridge table. Returns no commands if bridge ports are
+ * not tracked, because the kernel may not support the nftables bridge family.
  */
 export function renderFrameTable({ ports, allowMulticast }: Ruleset): string[] {
   if (ports === null) return [];
@@ -111,7 +111,7 @@ function newTable(ports: PortRules, allowMulticast: boolean): string[] {
     `add table ${TABLE}`,
     ...DIRECTIONS.map((direction) => `add set ${TABLE} ${direction} { type ifname; }`),
     ...FAMILIES.map(
-      (family) => `add set ${TABLE} own${family} { type ifname . ipv${family}_addr; }`,
+      (family) => `add set ${TABLE} port-addresses${family} { type ifname . ipv${family}_addr; }`,
     ),
     ...Object.keys(chains).map(
       (name) => `add chain ${TABLE} ${name}${name === 'forward' ? ` { ${FORWARD} }` : ''}`,

@@ -25,7 +25,8 @@ export interface PodPort {
   readonly pod: string;
   readonly addresses: readonly Ip[];
   /**
-   * The IPv6 link-local address. It is never added to peer sets, because other nodes don't know it.
+   * The pod's IPv6 link-local address. Policies never match it as a peer address, because other
+   * nodes don't know it.
    */
   readonly linkLocal: Ip;
   /** Whether the port is still blocked, waiting for its pod's rules to be applied. */
@@ -70,8 +71,8 @@ export interface Node {
   /** The node's InternalIP and ExternalIP addresses. */
   readonly addresses: readonly Ip[];
   /**
-   * The node's bridge addresses, which are the source of its host-network traffic to remote pods.
-   * Empty until the node publishes them.
+   * The addresses of the node's Weave Net bridge. The node uses them as source addresses for
+   * traffic to pods on other nodes. Empty until the node publishes them.
    */
   readonly bridges: readonly Ip[];
 }

@@ -8,7 +8,7 @@ export type Parsed<T> =
   | {
       readonly ok: true;
       readonly value: T;
-      /** Descriptions of the parts that were corrected or ignored. */
+      /** Warnings about the fields of the object that were corrected or ignored. */
       readonly warnings: readonly string[];
     }
   | {

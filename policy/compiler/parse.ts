@@ -71,8 +71,8 @@ const podSchema = z.object({
       phase: shortStringSchema.nullish(),
       podIP: shortStringSchema.nullish(),
       podIPs: boundedListSchema(z.object({ ip: shortStringSchema.nullish() })),
-      // Keep only the second-network condition. The others are unused and would double a pod's size
-      // in memory.
+      // Keep only the status condition for the second network. The other conditions are unused and
+      // would double the memory needed for each pod.
       conditions: boundedListSchema(conditionSchema).transform((all) =>
         all?.filter(({ type }) => type === POD_NETWORK),
       ),
@@ -268,8 +268,8 @@ const policyNetworks = (raw: unknown): readonly string[] =>
     .filter((name) => name !== '');
 
 /**
- * Reports whether a `MultiNetworkPolicy` concerns the Weave network. A policy that names no network
- * is included so that it gets reported as invalid.
+ * Reports whether a `MultiNetworkPolicy` applies to the Weave Net network. Also returns true for a
+ * policy that names no network, so that the policy is reported as invalid.
  */
 export function isForSecondNetwork(raw: unknown): boolean {
   const networks = policyNetworks(raw);
@@ -292,13 +292,13 @@ function policyTypes(given: readonly string[], warnings: string[]): Set<string> 
   if (unknown === undefined) return new Set(known);
   const reason = `unknown policy type "${unknown.slice(0, 32)}"`;
   if (known.length === 0) throw new ObjectParseError('object-malformed', reason);
-  warnings.push(`${reason}; the known types still apply`);
+  warnings.push(`${reason}; the recognised policy types still apply`);
   return new Set(known);
 }
 
 /**
- * Maximum size of a rule: its peers and exceptions, multiplied by its kinds of port match. Each
- * combination becomes an nftables rule or element, and a huge rule would delay all other policy
+ * Maximum size of a policy rule, calculated as (peers + ipBlock exceptions) × port matches. Each
+ * combination becomes an nftables rule or set element, so a huge rule would delay all other policy
  * updates on the node.
  */
 const MAX_RULE_SIZE = 50_000;
@@ -327,7 +327,8 @@ function rule(
   const ports = parseValidItems(rawPorts ?? [], port, 'port', context);
   if (peers?.length === 0 || ports?.length === 0) return [];
   const parts = (peers ?? []).map((one) => (one.kind === 'block' ? 1 + one.except.length : 1));
-  // For each protocol, all numeric ports compile to one match and all named ports to another.
+  // For each protocol, all numeric ports compile to one nftables match, and all named ports compile
+  // to a second match.
   const kinds = new Set(ports?.map(({ protocol, port }) => `${protocol} ${typeof port}`));
   const size = parts.reduce((sum, count) => sum + count, 0) * Math.max(kinds.size, 1);
   if (size <= MAX_RULE_SIZE) return [{ peers, ports }];
@@ -387,7 +388,7 @@ function port(raw: z.infer<typeof portSchema>): PolicyPort {
   if (end !== null && (typeof value !== 'number' || validatePortNumber(end) < value)) {
     throw new ObjectParseError(
       'port-invalid',
-      `endPort ${end} requires a numeric port that is not greater than it`,
+      `endPort ${end} requires "port" to be a number that is less than or equal to endPort`,
     );
   }
   return { protocol, port: value, endPort: end };

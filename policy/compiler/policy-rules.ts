@@ -58,7 +58,8 @@ export interface CompiledPolicy {
 }
 
 /**
- * A port condition. All named ports share one match, because a policy may list thousands of them.
+ * A match on the protocol and destination port. All named ports of a protocol share one match,
+ * because a policy may list thousands of them.
  */
 type PortMatch = Pick<Rule, 'protocol' | 'ports'> & { readonly names: readonly string[] | null };
 type PeerMatch = Pick<Rule, 'family' | 'peer'>;
@@ -117,8 +118,8 @@ function combine(
     namespaces: null,
     podsKey: `ports ${hash}`,
     nameOf: (family) => `ports${family}-${hash}`,
-    elementsOf: ({ ports: own, addresses }, family) =>
-      own
+    elementsOf: ({ ports: containerPorts, addresses }, family) =>
+      containerPorts
         .filter((port) => port.protocol === protocol && wanted.has(port.name))
         .flatMap(({ number }) =>
           ofFamily(addresses, family).map((address) => `${address} . ${number}`),
@@ -183,8 +184,9 @@ function matchNodes(peers: readonly PolicyPeer[], sources: Map<string, SetSource
 }
 
 /**
- * Registers a set with the bridge addresses of the nodes whose own address is in one of the blocks,
- * and returns its name. All blocks must be in the given IP family.
+ * Registers an nftables set of node bridge addresses, and returns the set's name. A node is
+ * included if its node IP address is in one of the ipBlocks. All ipBlocks must be in the given IP
+ * family.
  */
 function nodeSet(
   family: Family,
@@ -250,9 +252,9 @@ function mergeRanges(ranges: readonly (readonly [number, number])[]): [number, n
 }
 
 /**
- * Normalises an ipBlock's exceptions, of which there may be tens of thousands. Drops those outside
- * the block or nested in another exception, because nftables requires disjoint intervals. Returns
- * null if an exception covers the whole block.
+ * Normalises the `except` list of an ipBlock, which may have tens of thousands of entries. Removes
+ * entries that are outside the block or nested in another entry, because nftables requires disjoint
+ * intervals. Returns null if an entry covers the whole block.
  */
 function normaliseExceptions(cidr: Cidr, except: readonly Cidr[]): Cidr[] | null {
   const [first, last] = cidrBounds(cidr);

@@ -59,11 +59,11 @@ function hairpinSets(
 ): { readonly name: string; readonly family: Family; readonly elements: ReadonlySet<string> }[] {
   const addresses = [...isolatedAddresses(ruleset)];
   return FAMILIES.map((family) => {
-    const own = addresses.filter((address) => ipFamily(address) === family);
+    const familyAddresses = addresses.filter((address) => ipFamily(address) === family);
     return {
       name: `${HAIRPIN_SET}${family}`,
       family,
-      elements: new Set(own.map(toItself)),
+      elements: new Set(familyAddresses.map(toItself)),
     };
   });
 }
@@ -138,16 +138,16 @@ const ruleLines = (chain: string, rules: readonly string[]): string[] =>
 export const HOOK_PRIORITY = -5;
 
 /**
- * Reports whether the base chains need hooks, which is only while a packet could be denied. Their
- * rules stay in place without a hook, because a `ct` rule keeps conntrack enabled. That lets
- * existing connections survive the first policy.
+ * Reports whether the base chains must be attached to netfilter hooks. Hooks are needed only while
+ * a packet could be denied. Unhooked chains keep their rules, because a `ct` rule keeps conntrack
+ * enabled. Existing connections are therefore still tracked when the first policy is applied.
  */
 const isHooked = ({ closedBridge, ingress, egress }: Ruleset): boolean =>
   closedBridge !== null || ingress.size + egress.size > 0;
 
 /**
- * Returns the hook of a base chain, which has the same name as the chain, or null if the chain is
- * not hooked.
+ * Returns the name of the netfilter hook that a base chain is attached to, or null if it is not
+ * attached. Each base chain is named after its hook.
  */
 const hookName = (chain: string, ruleset: Ruleset): string | null =>
   (chain === 'forward' || chain === 'output') && isHooked(ruleset) ? chain : null;
@@ -186,7 +186,8 @@ export function fixedChains(ruleset: Ruleset): Readonly<
     'jump ingress',
   ];
   const egress = [
-    // Clear the tag first, in case something else has set it.
+    // Clear the "allowed by egress policy" tag first, in case other software has set the same
+    // packet priority.
     `${IS_ALLOWED} ${CLEAR_MARK}`,
     'ip saddr vmap @egress4',
     'ip6 saddr vmap @egress6',
@@ -206,8 +207,9 @@ const OWN_PACKETS: { readonly [O in LocalPacketMatch]: string } = {
 };
 
 /**
- * A script that changes nothing, but fails if the kernel lacks the `fib` expression that identifies
- * the node's own packets.
+ * An nft script that tests whether the kernel supports the `fib` expression, which is used to
+ * identify packets from the node itself. The script changes nothing, and fails if `fib` is
+ * unsupported.
  */
 export const FIB_SUPPORT_PROBE = [
   `add table ${TABLE}-test`,
@@ -217,8 +219,8 @@ export const FIB_SUPPORT_PROBE = [
 ].join('\n');
 
 /**
- * The priority value that tags a packet as allowed by egress policy. No TOS value maps to it, and a
- * pod's veth resets the priority to zero.
+ * The packet priority value that tags a packet as allowed by an egress policy. A pod cannot forge
+ * the tag: no TOS value maps to it, and the veth resets the priority to zero.
  */
 const ALLOWED = '574e:4e50';
 const IS_ALLOWED = `meta priority ${ALLOWED}`;

@@ -71,22 +71,24 @@ export interface PortRules {
 }
 
 /**
- * How to recognise the node's own packets. `sockets` is the fallback for kernels without `fib`, and
- * misses traffic from the kernel itself, such as NFS.
+ * The method for identifying packets that the node itself sends. `sockets` is the fallback for
+ * kernels without the nftables `fib` expression. It misses traffic that the kernel generates, such
+ * as NFS.
  */
 export type LocalPacketMatch = 'addresses' | 'sockets';
 
 export interface Ruleset {
   readonly allowMulticast: boolean;
   /**
-   * How to recognise the node's own packets, which are never filtered. Null if the kernel has no
-   * IPVS. Packets that IPVS translates pass the output hook instead of the forward hook, so the
-   * rules must run there too. The compiler leaves this null for its caller to set.
+   * The method for exempting the node's own packets from filtering in the output hook, or null if
+   * IPVS is not loaded. The output hook is filtered because IPVS sends Service traffic through it
+   * instead of through the forward hook. The compiler leaves this field null, and its caller sets
+   * it.
    */
   readonly ownPackets: LocalPacketMatch | null;
   /**
-   * The bridge to which all new connections are dropped during startup, or null once the cluster
-   * state is known.
+   * The name of the bridge while new connections to it are being dropped during startup. Null once
+   * the cluster state is known.
    */
   readonly closedBridge: string | null;
   readonly sets: ReadonlyMap<string, NamedSet>;
@@ -96,7 +98,7 @@ export interface Ruleset {
   readonly egress: ReadonlyMap<Ip, string>;
   /** The rules for filtering by bridge port, or null if the router does not track ports. */
   readonly ports: PortRules | null;
-  /** The blocked ports that can be opened once this ruleset has been applied. */
+  /** The blocked bridge ports that can be unblocked once this ruleset has been applied. */
   readonly toOpen: readonly PodPort[];
 }
 

@@ -1,13 +1,13 @@
 /** Counters of the network policy controller, which the status output and the metrics read. */
 
 /**
- * The upper bounds, in seconds, of the histogram of delays from a cluster change until the kernel
- * accepts the transaction.
+ * The bucket upper bounds, in seconds, of the enforcement delay histogram. The delay is the time
+ * from a cluster change until the kernel accepts the new rules.
  */
 export const DELAY_BUCKETS_S = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10] as const;
 /**
- * Maximum number of distinct error codes to count. The codes come from external programs, so any
- * further ones are counted as `other`.
+ * Maximum number of distinct error codes to count. The codes come from external programs, so their
+ * number is not otherwise limited. Additional codes are counted as `other`.
  */
 const MAX_CODES = 64;
 const OTHER_CODE = 'other';
@@ -18,9 +18,9 @@ export class NpcCounters {
   repairs = 0;
   lostPackets = 0;
   malformedMessages = 0;
-  /** The number of failed lists and watches of the API server. */
+  /** The number of list and watch requests to the API server that have failed. */
   apiFailures = 0;
-  /** The number of objects that have been skipped or corrected since startup. */
+  /** The number of invalid Kubernetes objects that have been skipped or corrected since startup. */
   objectProblems = 0;
   #delaySum = 0;
   readonly #delays = new Array<number>(DELAY_BUCKETS_S.length + 1).fill(0);

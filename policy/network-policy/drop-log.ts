@@ -35,8 +35,8 @@ const REFILL_INTERVAL_MS = 200;
 /** Maximum number of policy names in one log line. */
 const MAX_POLICIES = 3;
 /**
- * Maximum number of series in `weavenpc_blocked_connections_total`, so that a port scan cannot
- * create 65,536 of them.
+ * Maximum number of time series in the `weavenpc_blocked_connections_total` metric. Without a
+ * limit, a port scan would create one series for every port.
  */
 const MAX_SERIES = 512;
 const OTHER_PORTS = 'other';
@@ -101,8 +101,8 @@ export class DropLog {
 
   #count({ protocol, destinationPort }: PacketFlow): void {
     const name = protocol.toLowerCase();
-    const own = `${name}/${destinationPort}`;
-    const isNew = !this.#blocked.has(own);
+    const seriesKey = `${name}/${destinationPort}`;
+    const isNew = !this.#blocked.has(seriesKey);
     const port = isNew && this.#blocked.size >= MAX_SERIES ? OTHER_PORTS : `${destinationPort}`;
     const key = `${name}/${port}`;
     const entry = this.#blocked.get(key);
@@ -111,16 +111,16 @@ export class DropLog {
   }
 
   /**
-   * Applies the rate limits to a flow. Returns the number of its lines suppressed since the last
-   * one, or null if this line is suppressed too.
+   * Applies the log rate limits to a flow. Returns null if the drop must not be logged. Otherwise,
+   * returns the number of the flow's drops that went unlogged since its last log line.
    */
   #rateLimit(flow: PacketFlow, nowMs: number): number | null {
     const { protocol, source, destination, destinationPort } = flow;
     const key = `${protocol} ${source} ${destination} ${destinationPort}`;
-    const told = this.#flows.get(key);
-    const isRepeated = told !== undefined && told.nextMs > nowMs;
+    const flowState = this.#flows.get(key);
+    const isRepeated = flowState !== undefined && flowState.nextMs > nowMs;
     if (isRepeated || !this.#bucket.tryTake(nowMs)) {
-      if (told !== undefined) told.suppressed += 1;
+      if (flowState !== undefined) flowState.suppressed += 1;
       this.#suppressed += 1;
       return null;
     }
@@ -130,7 +130,7 @@ export class DropLog {
       const [oldest] = this.#flows.keys();
       if (oldest !== undefined) this.#flows.delete(oldest);
     }
-    return told?.suppressed ?? 0;
+    return flowState?.suppressed ?? 0;
   }
 
   #logDrop(flow: PacketFlow, prefix: string, suppressed: number): void {
@@ -146,9 +146,9 @@ export class DropLog {
       policy: named === '' ? undefined : named,
       suppressed: suppressed === 0 ? undefined : suppressed,
     };
-    const ends =
+    const endpoints =
       `from ${formatAddress(flow.source, flow.sourcePort)} ` +
       `to ${formatAddress(flow.destination, flow.destinationPort)}`;
-    this.#deps.log.warn(`${flow.protocol} connection ${ends} blocked by Weave NPC.`, fields);
+    this.#deps.log.warn(`${flow.protocol} connection ${endpoints} blocked by Weave NPC.`, fields);
   }
 }

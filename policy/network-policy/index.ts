@@ -30,8 +30,8 @@ export interface NetworkPoliciesDeps {
 }
 
 /**
- * The network policy feature. `fault` returns the reason why policies are not enforced, which also
- * makes the router unready.
+ * The network policy feature. `fault` returns the reason why policies are not being enforced, or
+ * null. The router reports that it is not ready while there is such a reason.
  */
 export interface NetworkPolicies
   extends Feature,
@@ -74,8 +74,8 @@ export async function createNetworkPolicies(
 }
 
 /**
- * Deletes the rules left by an earlier run. They would otherwise stay until the next boot, and
- * apply to new pods that reuse old addresses.
+ * Deletes the network policy rules left by an earlier run. Otherwise the rules would remain until
+ * the next boot, and would apply to new pods that reuse old addresses.
  */
 async function removeLeftoverRules({ nft, netns }: HostDeps): Promise<void> {
   const exists = nft.listChains(netns.host).some(({ table }) => table === NPC_NFT_TABLE);

@@ -26,13 +26,13 @@ export interface ClusterObjectIntakeDeps {
 const NAMESPACED: ReadonlySet<ClusterObjectKind> = new Set(['pods', 'policies']);
 
 /**
- * Maximum number of problems to list in the status. Any further problems are only counted and
- * logged.
+ * Maximum number of invalid objects to show in the status output. Additional invalid objects are
+ * only counted and logged.
  */
 const MAX_PROBLEMS = 1000;
 /**
- * Maximum number of problems to log for one list. Any further problems are only counted and shown
- * in the status.
+ * Maximum number of invalid objects to log for one list response. Additional invalid objects are
+ * only counted and shown in the status output.
  */
 const MAX_LINES = 50;
 
@@ -136,7 +136,8 @@ export class ClusterObjectIntake {
       reason: truncateText(parsed.ok ? parsed.warnings.join('; ') : parsed.reason, 300),
     };
     const before = this.#problems.get(key);
-    // Report each problem only once, because every pod status update would repeat it.
+    // Report each problem only once. Otherwise, every status update of an invalid pod would log it
+    // again.
     const isKnown = before !== undefined && before.reason === problem.reason;
     if (isKnown) return true;
     this.#deps.counters.objectProblems += 1;
@@ -145,8 +146,8 @@ export class ClusterObjectIntake {
     if (!shouldLog) return true;
     const { code, reason } = problem;
     const text = parsed.ok
-      ? 'applied a Kubernetes object with corrections'
-      : 'ignoring an invalid Kubernetes object; all others are still enforced';
+      ? 'applied a Kubernetes object after correcting or skipping its invalid fields'
+      : 'ignoring an invalid Kubernetes object; all valid policies are still enforced';
     this.#deps.env.log.warn(text, { kind, name, code, reason });
     return true;
   }
@@ -157,11 +158,11 @@ export class ClusterObjectIntake {
       this.#deps.counters.apiFailures += 1;
       this.#failing.set(kind, reason);
     }
-    const faults = this.failing().map(
+    const messages = this.failing().map(
       (one) =>
         `network policies are not being updated: failed to watch ${one.kind} on the API server: ${one.reason}`,
     );
-    this.#deps.env.health.set('API server', faults);
+    this.#deps.env.health.set('API server', messages);
   }
 }
 

@@ -23,7 +23,7 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
   ),
   counter(
     'weavenpc_policy_enforcement_errors',
-    'Invalid Kubernetes objects and failed nftables transactions.',
+    'Number of invalid Kubernetes objects plus the number of failed nftables transactions.',
     ({ problemsSinceStart, rules }) =>
       problemsSinceStart + Object.values(rules.failures).reduce((sum, n) => sum + n, 0),
   ),
@@ -34,7 +34,7 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
   ),
   gauge(
     'weavenpc_pods_awaiting_policy',
-    'Local pods that are isolated until their network policies are applied.',
+    'Number of local pods that are isolated until their network policies are applied.',
     ({ closedPorts }) => closedPorts,
   ),
   gauge(
@@ -44,27 +44,27 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
   ),
   gauge(
     'weavenpc_invalid_objects',
-    'Kubernetes objects that are currently skipped or corrected, by kind and error code.',
+    'Number of invalid Kubernetes objects that are currently skipped or corrected, by kind and error code.',
     ({ problems }) => problems.map(({ kind, code }) => [{ kind, code }, 1]),
   ),
   counter(
     'weavenpc_transactions_total',
-    'Successful nftables transactions, by kind.',
+    'Number of successful nftables transactions, by kind.',
     ({ rules }) => samplesByLabel('kind', { change: rules.changeApplies, full: rules.fullApplies }),
   ),
   counter(
     'weavenpc_transaction_failures_total',
-    'Failed nftables transactions and table reads, by error code.',
+    'Number of failed nftables transactions and table reads, by error code.',
     ({ rules }) => samplesByLabel('code', rules.failures),
   ),
   counter(
     'weavenpc_repairs_total',
-    'Number of times the tables were restored after another program had changed them.',
+    'Number of times the nftables rules were restored after another program had changed them.',
     ({ rules }) => rules.repairs,
   ),
   counter(
     'weavenpc_api_failures_total',
-    'Failed list and watch requests to the Kubernetes API server.',
+    'Number of failed list and watch requests to the Kubernetes API server.',
     ({ api }) => api.failures,
   ),
   gauge(
@@ -79,7 +79,7 @@ const FAMILIES: readonly MetricFamily<NpcReport>[] = [
   ),
   counter(
     'weavenpc_nflog_errors_total',
-    'NFLOG queue overflows and malformed NFLOG messages.',
+    'Number of NFLOG queue overflows and malformed NFLOG messages.',
     ({ lost }) => samplesByLabel('what', lost),
   ),
   [

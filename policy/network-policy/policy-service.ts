@@ -54,8 +54,8 @@ export interface PolicyOptions {
   readonly allowMulticast: boolean;
   readonly twins: Ipv6Mapping;
   /**
-   * Whether Weave Net is a second network, in which case it enforces MultiNetworkPolicy objects
-   * instead.
+   * Whether Weave Net runs as a secondary pod network. If so, it enforces MultiNetworkPolicy
+   * objects instead of NetworkPolicy objects.
    */
   readonly isSecond: boolean;
 }
@@ -69,7 +69,7 @@ export interface PolicyHost {
 /** The API server watch that supplies the cluster's objects. */
 export interface PolicySource {
   readonly server: string;
-  /** Reports whether every kind has been listed at least once. */
+  /** Reports whether every watched resource kind has been listed at least once. */
   readonly isSynced: () => boolean;
 }
 
@@ -87,11 +87,11 @@ export class PolicyService {
   readonly #intake: ClusterObjectIntake;
   readonly #drops: DropLog;
   readonly #dropWatch: DropWatch;
-  readonly #inherited: ConntrackFlusher;
-  /** Null until `start` is called. */
+  readonly #conntrackFlusher: ConntrackFlusher;
+  /** The host's networking services, or null until `start` is called. */
   #host: PolicyHost | null = null;
   #source: PolicySource | null = null;
-  #ruleKeeper: ManagedTables<Ruleset> | null = null;
+  #managedTables: ManagedTables<Ruleset> | null = null;
   /** Maps each of the router's pod ports to the compiler's representation of it. */
   #ports: ReadonlyMap<PodPort, PolicyPort> = new Map();
   #ownPackets: LocalPacketMatch | null = null;
@@ -123,7 +123,7 @@ export class PolicyService {
       onPacket: ({ payload, prefix }) => this.#drops.handlePacket(payload, prefix, clock.nowMs()),
       onLost: (what) => this.#counters.addLost(what),
     });
-    this.#inherited = new ConntrackFlusher(env);
+    this.#conntrackFlusher = new ConntrackFlusher(env);
     this.metrics = cacheResult(
       async () => policyMetrics(this.report()),
       METRICS_CACHE_TTL_MS,
@@ -141,7 +141,7 @@ export class PolicyService {
     this.#host = host;
     this.#source = source;
     await this.#checkIpvs();
-    this.#ruleKeeper = host.network.filter.keep<Ruleset>({
+    this.#managedTables = host.network.filter.keep<Ruleset>({
       tables: NPC_TABLES,
       rules: {
         start: () => startupRuleset({ bridge, allowMulticast, ownPackets: this.#ownPackets }),
@@ -172,14 +172,14 @@ export class PolicyService {
       // pods. Ignore errors, because some kernels lack the bridge family.
       await host.network.filter.apply(DELETE_FRAME_TABLE).catch(() => {});
     }
-    this.#ruleKeeper.start();
+    this.#managedTables.start();
     this.#handleChange();
   }
 
   /** Reads the drop log and checks for IPVS. Call this every second. */
   async check(): Promise<void> {
     this.#dropWatch.poll();
-    if (await this.#checkIpvs()) this.#ruleKeeper?.handleChange();
+    if (await this.#checkIpvs()) this.#managedTables?.handleChange();
   }
 
   /**
@@ -187,12 +187,12 @@ export class PolicyService {
    * service can be started again.
    */
   async stop(): Promise<void> {
-    await this.#ruleKeeper?.stop();
-    this.#ruleKeeper = null;
+    await this.#managedTables?.stop();
+    this.#managedTables = null;
     this.#isEnforcing = false;
     if (this.#host !== null) this.#host.network.portSecurity.onPorts = () => {};
     this.#dropWatch.close();
-    this.#inherited.close();
+    this.#conntrackFlusher.close();
   }
 
   /** Returns the reason why policies are not being enforced, or null if they are. */
@@ -219,14 +219,14 @@ export class PolicyService {
     return explainByNames(this.#cluster, from, to, port);
   }
 
-  /** Schedules a recompilation after a list has completed or an object has changed. */
+  /** Schedules a recompilation of the rules after the cluster state has changed. */
   #handleChange(): void {
-    if (this.#source?.isSynced() === true) this.#ruleKeeper?.handleSynced();
-    this.#ruleKeeper?.handleChange();
+    if (this.#source?.isSynced() === true) this.#managedTables?.handleSynced();
+    this.#managedTables?.handleChange();
   }
 
   #handleApplied({ closedBridge, toOpen }: Ruleset): void {
-    // Keep new ports closed while only the startup ruleset is in force.
+    // Keep new bridge ports blocked while only the startup ruleset is in force.
     if (closedBridge !== null) return;
     if (!this.#isEnforcing) {
       this.#env.log.info('cluster state synced; enforcing network policies');
@@ -240,13 +240,13 @@ export class PolicyService {
     // Reuse the object for an unchanged port, so that the compiler can skip it.
     this.#ports = new Map(ports?.map((port) => [port, this.#ports.get(port) ?? policyPort(port)]));
     this.#cluster.setPorts(ports === null ? null : [...this.#ports.values()]);
-    this.#ruleKeeper?.handleChange();
+    this.#managedTables?.handleChange();
   }
 
   #open(known: readonly PolicyPort[]): void {
     const ports = [...this.#ports].flatMap(([port, one]) => (known.includes(one) ? [port] : []));
     if (ports.length === 0) return;
-    this.#inherited.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
+    this.#conntrackFlusher.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
     this.#host?.network.portSecurity.open(ports);
   }
 
@@ -279,8 +279,12 @@ export class PolicyService {
 
   #state(): Pick<NpcReport, 'phase' | 'settled' | 'fault'> {
     return {
-      phase: this.#isEnforcing ? 'enforcing' : this.#ruleKeeper === null ? 'starting' : 'waiting',
-      settled: this.#ruleKeeper?.isSettled ?? false,
+      phase: this.#isEnforcing
+        ? 'enforcing'
+        : this.#managedTables === null
+          ? 'starting'
+          : 'waiting',
+      settled: this.#managedTables?.isSettled ?? false,
       fault: this.#host?.network.policyProblem ?? null,
     };
   }

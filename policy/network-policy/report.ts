@@ -32,7 +32,7 @@ export interface NpcReport {
     readonly lastError: string | null;
     readonly delays: { readonly counts: readonly number[]; readonly sum: number };
   };
-  /** The objects that are currently skipped or corrected. */
+  /** The invalid Kubernetes objects that are currently being skipped or used with corrections. */
   readonly problems: readonly ObjectProblem[];
   readonly problemsSinceStart: number;
   readonly blocked: readonly BlockedCount[];

@@ -135,7 +135,10 @@ e2e(
     assert.equal(node.readiness('old'), 'ok');
     await lab.exec(h1.netns, ['sh', '-c', `kill -9 ${next.pid} $(pgrep -P ${next.pid})`]);
     await waitFor('the return', LIMIT_MS, () => networksIn(old) === 2);
-    assert.match(logOf(old), /take over again reason="the other router has exited"/);
+    assert.match(
+      logOf(old),
+      /restarting the router in this pod reason="the replacement router has exited"/,
+    );
   },
 );
 

@@ -133,5 +133,5 @@ test('the process exits if the bind-mounted directory of its socket is deleted',
   rmSync(source as string, { recursive: true });
   const [code] = await once(child, 'exit');
   assert.notEqual(code, 0);
-  assert.match(said, /was deleted; a restart is required to recreate it/);
+  assert.match(said, /was deleted; the router must restart to recreate the directory/);
 });

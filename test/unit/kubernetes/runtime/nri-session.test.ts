@@ -180,7 +180,12 @@ test('closes the NRI connection on a malformed message or a registration timeout
   const late = new NriSession('weave-net', 0);
   take(late);
   late.handleTimeout(5000);
-  assert.deepEqual(take(late), [{ type: 'closed', reason: 'timed out waiting for the runtime' }]);
+  assert.deepEqual(take(late), [
+    {
+      type: 'closed',
+      reason: 'timed out waiting for the container runtime to complete the NRI handshake',
+    },
+  ]);
 });
 
 test('splits long NRI messages into frames of at most 4,096 bytes', () => {

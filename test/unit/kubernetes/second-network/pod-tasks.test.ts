@@ -110,7 +110,7 @@ test("sets the pod's condition to False when its secondary interface is gone", (
   const condition = connectedCondition([podInterface('a')]);
   const former = pod('a', { annotation: undefined, condition });
   assert.deepEqual(due(new PodReconciler(), [former]), [
-    "tell a False the pod's interface on the second network is gone",
+    "tell a False the pod's interface on the second network no longer exists",
   ]);
   // Without per-port rules, the owner of an interface is unknown, so the status is left
   // unchanged.
